@@ -5,9 +5,14 @@
 
 mod api;
 mod backends;
+mod confirmations;
 mod data;
 mod disks;
+mod doubts;
+mod durable_fleet;
 mod frames;
+mod markers;
 mod names;
+mod raw_values;
 mod rustdoc;
 mod transfers;

@@ -2,10 +2,11 @@
 //!
 //! `tests/releases/COMMIT/shards` and `custom-stores` hold the output of [`record_shards`] and [`record_migration`] at
 //! that commit: every key of each backend in `NAME.json`, and the files of `node-0`. The nodes run in virtual time.
-//! The submodules check the additions of format 4 in the same way.
+//! The submodules check the additions of later formats in the same way.
 
 mod kubernetes;
 mod lease_moves;
+mod plans;
 mod root;
 
 use std::collections::BTreeMap;
@@ -31,7 +32,7 @@ use tempfile::TempDir;
 /// The virtual time at which a recording ends and its readers start.
 const RECORDED_AT: Duration = Duration::from_secs(300);
 
-const STORES: [&str; 2] = ["redis", "postgres"];
+pub(super) const STORES: [&str; 2] = ["redis", "postgres"];
 const TABLES: [&str; 2] = ["leased", "plain"];
 
 const DECISION: &str = "migration.postgres.redis.json";
@@ -50,7 +51,7 @@ fn read_json<T: DeserializeOwned>(fixture: &Path, name: &str) -> T {
     serde_json::from_slice(&fs::read(fixture.join(format!("{name}.json"))).unwrap()).unwrap()
 }
 
-async fn dump(backend: &impl Backend, fixture: &Path, name: &str) {
+pub(super) async fn dump(backend: &impl Backend, fixture: &Path, name: &str) {
     let mut values = BTreeMap::new();
     for (key, _) in backend.list("", Consistency::Linearizable).await.unwrap() {
         let stored = backend.get(&key, Consistency::Linearizable).await.unwrap().unwrap();
@@ -65,9 +66,13 @@ fn dumped(fixture: &Path, name: &str) -> BTreeMap<String, Vec<u8>> {
 }
 
 /// Starts `node-0` at the time of the recording, after loading the dumps of `backends`.
-fn reopen(builder: ClusterBuilder, fixture: &Path, backends: &[MemoryBackend]) -> Cluster {
+pub(super) fn reopen(builder: ClusterBuilder, fixture: &Path, backends: &[MemoryBackend]) -> Cluster {
+    reopen_at(RECORDED_AT, builder, fixture, backends)
+}
+
+fn reopen_at(time: Duration, builder: ClusterBuilder, fixture: &Path, backends: &[MemoryBackend]) -> Cluster {
     let mut cluster = builder.start();
-    cluster.advance(RECORDED_AT);
+    cluster.advance(time);
     for (name, backend) in STORES.iter().zip(backends) {
         for (key, value) in dumped(fixture, name) {
             cluster.run(backend.write(&key, value, None)).unwrap().unwrap();

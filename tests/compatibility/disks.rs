@@ -3,28 +3,19 @@
 //! `tests/releases/COMMIT/disks` holds the output of [`record`] at that commit. The files are compressed with gzip,
 //! because a database consists mostly of free pages.
 
-use std::convert::Infallible;
-use std::fs::{self, File};
-use std::io;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::fs;
+use std::path::Path;
 
 use annulus::JSON_PREFIX;
 use annulus::kv::{Counter, LwwMap, LwwRegister, LwwSet, MergeMap, Mergeable};
-use annulus::testing::Cluster;
 use annulus_testkit::checks::releases::{recording, released};
 use annulus_testkit::cluster::disk_fleet::keys_in;
-use flate2::Compression;
-use flate2::read::{GzDecoder, GzEncoder};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tempfile::TempDir;
 
-use super::data::{document, with_value_types};
-
-const VALUES: &str = "values.redb";
-const HELD_PREFIXES: &str = "held-prefixes.json";
+use super::data::document;
+use super::durable_fleet::{Fleet, HELD_PREFIXES, MINUTE, VALUES, WINDOW, pack, unpack};
 
 /// The disk of node 0, which has every change.
 const CURRENT: &str = "current.redb.gz";
@@ -33,65 +24,7 @@ const BEHIND: &str = "behind.redb.gz";
 /// The file in which node 2 set aside the prefix `map/`. It lacks removals that the cluster has forgotten.
 const SET_ASIDE: &str = "set-aside.redb.gz";
 
-const MINUTE: Duration = Duration::from_secs(60);
-const WINDOW: Duration = Duration::from_secs(1800);
-
-struct Fleet {
-    cluster: Cluster,
-    directory: TempDir,
-}
-
 impl Fleet {
-    fn new() -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let root = directory.path().to_owned();
-        let builder = Cluster::builder(3).configure(move |number, config| {
-            config.rings[0].num_tokens = 4;
-            config.node.data_dir = root.join(number.to_string()).display().to_string();
-            config.memberlist.durable = true;
-            config.memberlist.left_ingesters_timeout = MINUTE;
-            config.memberlist.obsolete_entries_timeout = MINUTE;
-            config.memberlist.removal_window = WINDOW;
-            config.memberlist.max_join_retries = 1;
-        });
-        let cluster = builder.build_with(|_, builder| with_value_types(builder)).start();
-        Self { cluster, directory }
-    }
-
-    /// Returns a fleet whose nodes are stopped and have no files. Its clocks show the time at which `fixture` ended.
-    fn after(fixture: &Path) -> Self {
-        let mut fleet = Self::new();
-        let elapsed = fs::read_to_string(fixture.join("elapsed-ms.txt")).unwrap();
-        for number in 0..3 {
-            fleet.cluster.kill(number);
-            fleet.cluster.skew(number, elapsed.trim().parse().unwrap());
-            fs::remove_dir_all(fleet.data_dir(number)).unwrap();
-            fs::create_dir(fleet.data_dir(number)).unwrap();
-        }
-        fleet
-    }
-
-    fn data_dir(&self, number: usize) -> PathBuf {
-        self.directory.path().join(number.to_string())
-    }
-
-    fn start_with(&mut self, number: usize, disk: &Path) {
-        unpack(disk, &self.data_dir(number).join(VALUES));
-        self.cluster.restart(number);
-        self.cluster.advance(MINUTE);
-    }
-
-    fn update<T>(&self, prefix: &str, key: &str, change: impl Fn(&mut T) + Sync)
-    where
-        T: Mergeable + Default + Serialize + DeserializeOwned,
-    {
-        let change = |value: &mut T| {
-            change(value);
-            Ok::<_, Infallible>(())
-        };
-        self.cluster.run(self.cluster.node(0).kv::<T>(prefix).update(key, change)).unwrap();
-    }
-
     /// Removes the entry `name` from `map/a`, and deletes the key `map/NAME`.
     fn remove(&self, name: &str) {
         let node = self.cluster.node(0);
@@ -127,18 +60,9 @@ impl Fleet {
     }
 }
 
-fn pack(file: &Path, to: &Path) {
-    let mut packed = GzEncoder::new(File::open(file).unwrap(), Compression::best());
-    io::copy(&mut packed, &mut File::create(to).unwrap()).unwrap();
-}
-
-fn unpack(file: &Path, to: &Path) {
-    io::copy(&mut GzDecoder::new(File::open(file).unwrap()), &mut File::create(to).unwrap()).unwrap();
-}
-
 /// Writes every type of value, and removes entries and keys at three ages: forgotten, old and recent.
 fn record(fixture: &Path) {
-    let mut fleet = Fleet::new();
+    let mut fleet = Fleet::for_recording(3);
     let now = fleet.cluster.node(0).now();
     let writer = fleet.cluster.node(0).writer().clone();
     fleet.update(JSON_PREFIX, "a", |map: &mut LwwMap<Value>| map.insert(now, "document", document()));
@@ -172,12 +96,11 @@ fn record(fixture: &Path) {
     let files = fs::read_dir(fleet.data_dir(2)).unwrap().map(Result::unwrap);
     let mut files = files.filter(|file| file.file_name().to_string_lossy().starts_with("values-"));
     let set_aside = files.find(|file| keys_in(&file.path()).contains(&"map/a".to_owned())).unwrap();
-    fs::create_dir_all(fixture).unwrap();
+    fleet.save_time(fixture);
     pack(&fleet.data_dir(0).join(VALUES), &fixture.join(CURRENT));
     pack(&fleet.data_dir(1).join(VALUES), &fixture.join(BEHIND));
     pack(&set_aside.path(), &fixture.join(SET_ASIDE));
     fs::copy(fleet.data_dir(0).join(HELD_PREFIXES), fixture.join(HELD_PREFIXES)).unwrap();
-    fs::write(fixture.join("elapsed-ms.txt"), format!("{}\n", fleet.cluster.elapsed().as_millis())).unwrap();
 }
 
 #[test]
@@ -186,14 +109,17 @@ fn released_disks_keep_their_values_tombstones_and_marks() {
         record(&fixture);
     }
     for fixture in released("disks") {
-        let mut fleet = Fleet::after(&fixture);
+        let mut fleet = Fleet::after(&fixture, 3);
         fleet.start_with(0, &fixture.join(CURRENT));
         fleet.assert_current_values(0);
 
         // Only the tombstones on the first disk can remove the values that this one still has.
         fleet.start_with(1, &fixture.join(BEHIND));
         fleet.assert_current_values(1);
-        assert_eq!(fleet.disk_findings(1), [""; 0]);
+        // Since format 6, the first disk has a roster of nodes 0 and 2, so nodes 0 and 1 are no majority.
+        let has_roster = fixture.with_file_name("doubts").exists();
+        let expected: &[&str] = if has_roster { &["disk_unchecked"] } else { &[] };
+        assert_eq!(fleet.disk_findings(1), expected);
 
         // Only the marks on the other disks show that the cluster has all changes of this one.
         fleet.start_with(2, &fixture.join(SET_ASIDE));
@@ -214,7 +140,7 @@ fn a_file_that_a_release_set_aside_is_read_whole() {
 #[test]
 fn the_held_prefixes_that_a_release_saved_reveal_a_loss() {
     for fixture in released("disks") {
-        let mut fleet = Fleet::after(&fixture);
+        let mut fleet = Fleet::after(&fixture, 3);
         fs::copy(fixture.join(HELD_PREFIXES), fleet.data_dir(0).join(HELD_PREFIXES)).unwrap();
         fleet.cluster.restart(0);
         fleet.cluster.advance(2 * MINUTE);

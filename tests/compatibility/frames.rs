@@ -56,6 +56,7 @@ fn released_frames_of_actor_messages_keep_their_bytes() {
         ("read-state", request(Verb::READ_STATE)),
         ("confirm-state", request(Verb::CONFIRM_STATE)),
         ("report-state", request(Verb::REPORT_STATE)),
+        ("trace-context", request(Verb::TRACE_CONTEXT)),
         ("reply", Frame::Reply(ID, payload)),
         ("failure-unavailable", failure(MessageErrorKind::Unavailable)),
         ("failure-unknown-message", failure(MessageErrorKind::UnknownMessage)),
@@ -168,30 +169,36 @@ fn released_requests_for_shard_states_are_decoded_whole() {
     assert_payload_decodes("position", &Position { id: ID, offset: 65_536 });
 }
 
-fn at(second: u64) -> Now {
-    Now { unix: Duration::from_secs(1_700_000_000 + second), ..Now::read() }
+/// Returns a time between two milliseconds, so that pairs need their fields for exact times.
+pub(super) fn at(second: u64) -> Now {
+    Now { unix: Duration::new(1_700_000_000 + second, 250_000), ..Now::read() }
 }
 
-fn empty_store() -> GossipStore {
+pub(super) fn empty_store(node: &str) -> GossipStore {
     let codecs = Arc::new(Codecs::default());
     codecs.register("map/", Arc::new(LwwMap::<u32>::codec()));
-    GossipStore::new(GossipConfig { node: Some("node-1".into()), ..GossipConfig::default() }, codecs)
+    GossipStore::new(GossipConfig { node: Some(node.into()), ..GossipConfig::default() }, codecs)
 }
 
 /// Returns the store's response to a checksum that differs from its own.
 fn sketch(store: &mut GossipStore) -> String {
     let compare = Compact { from: "node-2".into(), body: CompactMessage::Compare { sum: 0, stale: Vec::new() } };
-    store.handle(at(10), Input::UserMessage(compare.encode()));
+    hex::encode(respond(store, compare.encode()))
+}
+
+/// Returns the store's response to a compact message.
+pub(super) fn respond(store: &mut GossipStore, message: Bytes) -> Bytes {
+    store.handle(at(10), Input::UserMessage(message));
     let response = std::iter::from_fn(|| store.poll_output()).find_map(|output| match output {
         Output::Send(Outbound::ToMember { bytes, .. }) => Some(bytes),
         _ => None,
     });
-    hex::encode(response.unwrap())
+    response.expect("the store responds")
 }
 
-/// Records a store with a removed entry, a deleted key and a recreated key.
+/// Records a store with a removed entry, a key that two nodes created, a deleted key and a recreated key.
 fn record_state(file: &Path) {
-    let mut store = empty_store();
+    let mut store = empty_store("node-1");
     let mut map = LwwMap::<u32>::new();
     map.insert(at(0), "kept", 7);
     map.insert(at(0), "removed", 8);
@@ -199,6 +206,10 @@ fn record_state(file: &Path) {
     for key in ["map/plain", "map/deleted", "map/recreated"] {
         store.join(at(2), key, &Value::new(map.clone())).unwrap();
     }
+
+    let mut peer = empty_store("node-2");
+    peer.join(at(3), "map/plain", &Value::new(map.clone())).unwrap();
+    store.handle(at(3), Input::RemoteState { bytes: peer.local_state(), join: false });
 
     store.delete(at(3), "map/deleted").unwrap();
     store.delete(at(3), "map/recreated").unwrap();
@@ -217,7 +228,7 @@ fn a_released_gossip_state_is_merged_whole_and_has_the_same_digests() {
     }
     for file in released("gossip-state.json") {
         let recorded: BTreeMap<String, String> = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
-        let mut store = empty_store();
+        let mut store = empty_store("node-1");
         store.handle(at(10), Input::RemoteState { bytes: hex::decode(&recorded["state"]).unwrap().into(), join: true });
 
         assert_eq!(store.list(""), ["map/plain", "map/recreated"]);

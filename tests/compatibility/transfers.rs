@@ -2,6 +2,7 @@
 //!
 //! `tests/releases/COMMIT/transfers.json` holds the requests and responses of two durable members, of which the second
 //! catches up, writes a key and leaves. A later release may add fields, so the bytes are decoded rather than compared.
+//! Since format 6, the first member also has a doubt.
 
 use std::fs;
 use std::path::Path;
@@ -9,13 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::clock::Now;
-use annulus_core::kv::gossip::durability::{Disk, Outcome, Owner, Primary, Task};
+use annulus_core::kv::gossip::durability::{Disk, DoubtProblem, Outcome, Owner, Primary, Task};
 use annulus_core::kv::gossip::transfer::{Coverage, Envelope, Request, Response, Transfers};
 use annulus_core::kv::gossip::{GossipConfig, GossipStore, Peer};
 use annulus_core::kv::{Codecs, LwwMap, Value};
 use annulus_testkit::checks::releases::{recording, released};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+use super::durable_fleet::DOUBTS;
 
 const TICK: Duration = Duration::from_millis(100);
 
@@ -103,6 +106,7 @@ fn record(file: &Path) {
         match tick {
             0 => second.has_open_disk = false,
             20 => ["map/a", "map/b", "map/c", "map/d"].into_iter().for_each(|key| first.write(now, key)),
+            30 => first.store.contents().doubts_unreadable(now, "node-1", DOUBTS.to_owned(), "reason"),
             40 => {
                 first.store.set_peers(now.mono, [second.peer.clone()].into());
                 second.store.set_peers(now.mono, [first.peer.clone()].into());
@@ -143,5 +147,28 @@ fn released_transfers_lose_no_field_and_deliver_their_keys() {
             member.merge(now, response.pairs);
         }
         assert_eq!(member.store.list(""), ["map/a", "map/b", "map/c", "map/d", "map/last"]);
+    }
+}
+
+#[test]
+fn transfers_of_a_release_push_and_pull_doubts() {
+    let now = start() + Duration::from_secs(60);
+    let respond = |member: &mut Member, exchange: &Exchange| {
+        let request = Envelope::<Request>::decode(hex::decode(&exchange.request).unwrap().into()).unwrap();
+        member.respond(now, &request, &mut Vec::new()).header.doubts
+    };
+    for doubts in released("doubts") {
+        let file = doubts.with_file_name("transfers.json");
+        let exchanges: Vec<Exchange> = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+        let mut informed = Member::new(now, 1);
+        for exchange in &exchanges {
+            respond(&mut informed, exchange);
+        }
+        let problems = Vec::from_iter(informed.store.contents().doubt_problems().into_keys());
+        assert_eq!(problems, [DoubtProblem::DiskSetAside(DOUBTS.to_owned())]);
+
+        // A pull gets no record from a member whose record has the same digest.
+        let mut pulls = exchanges.iter().filter(|exchange| respond(&mut Member::new(now, 1), exchange).is_some());
+        assert!(pulls.any(|pull| respond(&mut informed, pull).is_none()), "the digest of the doubts has changed");
     }
 }

@@ -229,6 +229,17 @@ async fn values_and_keys(client: &mut Client) {
     client.call("annulus keys use {} --partial", &first, None).await;
 }
 
+async fn raw_values_and_backups(client: &mut Client) {
+    client.call("PUT /api/v1/kv/annulus/kv/raw?raw=true", "", Some("bytes".into())).await;
+    client.once(&["GET /api/v1/kv/annulus/kv/raw?raw=true", "GET /api/v1/kv/annulus/kv/a?raw=true"]).await;
+    client.once(&["annulus kv export annulus/kv/ --format consul --partial", "DELETE /api/v1/kv/annulus/kv/raw"]).await;
+    let backup = std::fs::read_to_string(root().join("tests/data/backup-v1.jsonl")).unwrap();
+    for call in ["POST /api/v1/import?dry_run&merge", "POST /api/v1/import?dry_run&raw"] {
+        client.call(call, "", Some(backup.as_str().into())).await;
+    }
+    client.read(&["GET /api/v1/export?saved=true"]).await;
+}
+
 /// Makes a value differ between the stores, so that the parity report lists it.
 async fn differing_stores(client: &mut Client, fleet: &Fleet, runtime: &RuntimeFile) {
     runtime.write("multi_kv_config: { mirror_enabled: false }");
@@ -330,6 +341,7 @@ async fn released_json_fields_are_returned() {
     let (fleet, mut client) = start(&runtime).await;
     rings_and_members(&mut client).await;
     values_and_keys(&mut client).await;
+    raw_values_and_backups(&mut client).await;
     differing_stores(&mut client, &fleet, &runtime).await;
     guided_migration(&mut client).await;
     shard_tables(&mut client, &fleet).await;
