@@ -21,7 +21,7 @@ pub(crate) struct Workload {
 pub(crate) const WORKLOADS: &[Workload] = &[
     Workload { name: "lookup", operations: 20_000, run: ring::lookups },
     Workload { name: "heartbeat", operations: 3_000, run: ring::heartbeats },
-    Workload { name: "hot read", operations: 20_000, run: values::hot_reads },
+    Workload { name: "hot read", operations: 10_000, run: values::hot_reads },
     Workload { name: "write", operations: 1_000, run: values::writes },
     Workload { name: "loaded key", operations: 2_000, run: values::loaded_keys },
     Workload { name: "ask", operations: 5_000, run: ask::asks },

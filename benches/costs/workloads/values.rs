@@ -30,7 +30,13 @@ pub(super) fn hot_reads(count: u32) -> Result<()> {
     let values = values(cluster.node(1));
     let key = key(0);
     let read = async |count: u32| {
-        for _ in 0..count {
+        let mut padding = Vec::new();
+        for number in 0..count as usize {
+            // Each read would reuse the same blocks, whose cost in the allocator depends on the heap's layout. Blocks
+            // of varying size shift that layout, so that the count is an average over many.
+            if number.is_multiple_of(10) {
+                padding.push(black_box(Vec::<u8>::with_capacity(number * 37 % 1021)));
+            }
             let map = values.get(black_box(&key)).await?.context("the key is missing")?;
             black_box(map.get(ENTRY).context("the entry is missing")?);
         }
