@@ -45,8 +45,9 @@ fn trace(seed: u64) -> Vec<String> {
     String::from_utf8_lossy(&output.stderr).lines().map(without_temporary_names).collect()
 }
 
-/// Removes the names of temporary directories, such as `/.tmpA1b2C3`.
+/// Removes the names of temporary directories, such as `/.tmpA1b2C3`, and the hash that covers a runtime file's path.
 fn without_temporary_names(line: &str) -> String {
+    let line = line.split_once("runtime_config_changed").map_or(line, |(before_hash, _)| before_hash);
     let Some((before, rest)) = line.split_once("/.tmp") else { return line.to_owned() };
     before.to_owned() + &without_temporary_names(rest.trim_start_matches(char::is_alphanumeric))
 }
