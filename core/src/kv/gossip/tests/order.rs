@@ -1,7 +1,6 @@
 //! Random plain changes through stores whose broadcasts are delayed and reordered. The last change must win.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -39,16 +38,16 @@ impl Network {
 
 #[test]
 fn the_last_plain_change_wins() {
-    check_histories(0..repetitions(3000, 300_000));
+    check_histories(seeds(0..repetitions(3000, 300_000)));
 }
 
 #[test]
 fn a_removal_survives_two_earlier_deletes_that_arrive_after_it() {
-    check_histories(67_463..67_464);
+    check_histories([67_463]);
 }
 
-fn check_histories(range: Range<u64>) {
-    for seed in seeds(range) {
+fn check_histories(seeds: impl IntoIterator<Item = u64>) {
+    for seed in seeds {
         let stores = (0..NODES).map(|_| store()).collect();
         let mut network = Network { stores, in_flight: Vec::new(), rng: StdRng::seed_from_u64(seed), now: start() };
         let mut expected = BTreeMap::new();
