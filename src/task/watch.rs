@@ -128,7 +128,7 @@ mod tests {
         let sender = Sender::new(false);
         let wait = |number| {
             let mut receiver = sender.subscribe();
-            async move { receiver.wait_for(|is_set| *is_set).await.map(|_| number).unwrap() }
+            async move { receiver.wait_for(|is_set| *is_set).await.map(|_| number).expect("the sender lives") }
         };
         let mut waiting: FuturesUnordered<_> = (0..20).map(wait).collect();
         assert_eq!(waiting.next().now_or_never(), None);

@@ -18,7 +18,7 @@ pub fn example(name: &str) -> Option<PathBuf> {
     let found =
         [programs.join(name), programs.join("examples").join(name)].into_iter().find(|program| program.exists());
     if found.is_none() {
-        skip_or_fail("the examples are not built: run scripts/test, or cargo build --workspace --examples first");
+        skip_or_fail("the examples are not built: run scripts/test --full, or cargo build --bins --examples first");
     }
     found
 }

@@ -210,23 +210,6 @@ fn merge_keys_work_in_a_runtime_file() {
 }
 
 #[test]
-fn a_runtime_file_may_be_large_or_compressed() {
-    let section = "multi_kv_config: {mirror_enabled: true, primary: memberlist}\n";
-    let tenants: String = (0..100_000).map(|n| format!("  t{n}: {{rate: 1}}\n")).collect();
-    assert_eq!(runtime(format!("overrides:\n{tenants}{section}")), (FLIPPED, Vec::new()));
-
-    let compressed = gzip(section.as_bytes());
-    assert_eq!(runtime(&compressed), (FLIPPED, Vec::new()));
-    let parse = |bytes: &[u8]| RuntimeConfig::parse(bytes, Path::new("runtime.yaml.gz"));
-    for cut in 2..compressed.len() {
-        assert!(parse(&compressed[..cut]).unwrap_err().to_string().contains("gzip"), "{cut}");
-    }
-    let members = usize::try_from(MAX_RUNTIME_FILE_BYTES >> 20).unwrap() + 1;
-    let bomb = gzip(&vec![b' '; 1 << 20]).repeat(members);
-    assert!(matches!(parse(&bomb), Err(RuntimeError::TooLarge { .. })));
-}
-
-#[test]
 fn runtime_keys_outside_their_section_are_reported() {
     for (text, place) in [
         ("multi_kv_config:\n  mirror_enabled: true\nprimary: memberlist\n", "`primary`"),
@@ -378,4 +361,25 @@ async fn an_empty_key_does_not_make_a_node_unhealthy() {
     assert!(config.warnings().iter().any(|warning| warning.key == "kv.prefix"));
     let problems = annulus::Node::builder(config).start().await.unwrap().problems();
     assert!(problems.iter().all(|problem| problem.code != "configuration"), "{problems:?}");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_runtime_file_may_be_large_or_compressed() {
+        let section = "multi_kv_config: {mirror_enabled: true, primary: memberlist}\n";
+        let tenants: String = (0..100_000).map(|n| format!("  t{n}: {{rate: 1}}\n")).collect();
+        assert_eq!(runtime(format!("overrides:\n{tenants}{section}")), (FLIPPED, Vec::new()));
+
+        let compressed = gzip(section.as_bytes());
+        assert_eq!(runtime(&compressed), (FLIPPED, Vec::new()));
+        let parse = |bytes: &[u8]| RuntimeConfig::parse(bytes, Path::new("runtime.yaml.gz"));
+        for cut in 2..compressed.len() {
+            assert!(parse(&compressed[..cut]).unwrap_err().to_string().contains("gzip"), "{cut}");
+        }
+        let members = usize::try_from(MAX_RUNTIME_FILE_BYTES >> 20).unwrap() + 1;
+        let bomb = gzip(&vec![b' '; 1 << 20]).repeat(members);
+        assert!(matches!(parse(&bomb), Err(RuntimeError::TooLarge { .. })));
+    }
 }

@@ -69,66 +69,6 @@ fn assert_error((status, text): (u16, String), expected: u16, reason: &str) {
 }
 
 #[test]
-fn json_page_and_metrics_show_owner_epoch_and_moves() {
-    let store = Arc::new(MemoryBackend::default());
-    let cluster = start(3, 12, Duration::ZERO, |builder| builder.leases(store.clone(), Duration::from_secs(10)));
-    assert_eq!(api(&cluster, 2, Method::PUT, DRAIN).0, 200);
-    cluster.advance(Duration::from_secs(5));
-
-    let expected = status(&cluster, 0);
-    assert!(expected.shards.iter().any(|shard| shard.moves > 0) && expected.shards.iter().all(|shard| shard.epoch > 0));
-    for target in ["/api/v1/shards", "/shards", "/api/v1/shards?table=jobs&ring=ring"] {
-        let listed: ShardTables = serde_json::from_str(&api(&cluster, 0, Method::GET, target).1).unwrap();
-        assert_eq!((&*listed.node, &listed.tables[..]), ("node-0", std::slice::from_ref(&expected)));
-    }
-    let html = page(&cluster, "/shards");
-    let metrics: Vec<_> = cluster.run(async { cluster.nodes().map(|node| (node.id(), node.metrics())).collect() });
-    for shard in &expected.shards {
-        let number = shard.shard;
-        let owner = shard.owner.as_deref().unwrap();
-        let epoch = shard.epoch;
-        let moves = shard.moves;
-        let row = format!(">{number}</th><td><bdi>{owner}</bdi></td><td>running</td><td>{epoch}</td><td>{moves}</td>");
-        assert!(html.contains(&row), "{row}: {html}");
-        for (name, value) in [("epoch", epoch), ("moves", moves)] {
-            let line = format!("annulus_shard_{name}{{ring=\"ring\",table=\"jobs\",shard=\"{number}\"}} {value}\n");
-            let exporters = metrics.iter().filter(|(_, text)| text.contains(&line)).map(|(id, _)| *id);
-            assert_eq!(exporters.collect::<Vec<_>>(), [owner], "{line}");
-        }
-    }
-    let values = |name: &str| metrics.iter().map(|(_, text)| metric_value(text, name)).collect::<Vec<_>>();
-    assert_eq!(values("annulus_shards{ring=\"ring\",table=\"jobs\",state=\"running\"}"), [12.0; 3]);
-    assert_eq!(values("annulus_shard_draining"), [0.0, 0.0, 1.0]);
-    assert_eq!(values("annulus_shards_owned").iter().sum::<f64>(), 12.0);
-    assert!(values("annulus_shard_starts_total")[2] > 0.0);
-    assert_eq!(values("annulus_shard_starts_total")[2], values("annulus_shard_stops_total")[2]);
-    assert!(page(&cluster, "/").contains("shards?table=jobs&amp;ring=ring"));
-
-    store.set_available(false);
-    cluster.advance(Duration::from_secs(30));
-    let html = page(&cluster, "/shards");
-    assert!(html.contains("lease store") && html.contains("unowned") && !html.contains("all running"), "{html}");
-    let metrics = cluster.run(async { cluster.node(0).metrics() });
-    assert_eq!(metric_value(&metrics, "annulus_shard_leases_lost_total"), 1.0);
-    assert_eq!(metric_value(&metrics, "annulus_shards_owned"), 0.0);
-}
-
-#[test]
-fn a_slow_drain_is_unfinished_until_the_shards_run_elsewhere() {
-    let cluster = start(2, 12, Duration::from_secs(30), |builder| builder.handoff_timeout(Duration::from_secs(120)));
-    let drain = || serde_json::from_str::<ShardDrain>(&api(&cluster, 0, Method::PUT, DRAIN).1).unwrap();
-    let first = drain();
-    assert!(!first.finished && first.status.tables[0].count(ShardState::Moving) > 0, "{first:?}");
-    assert!(page(&cluster, "/shards").contains("next: <bdi>node-1</bdi>"));
-    assert!(drain().finished);
-    assert!(status(&cluster, 1).shards.iter().all(|shard| shard.owner.as_deref() == Some("node-1")));
-
-    let resumed: ShardTables = serde_json::from_str(&api(&cluster, 0, Method::DELETE, DRAIN).1).unwrap();
-    assert!(!resumed.tables[0].draining);
-    cluster.until("node-0 runs shards again", || status(&cluster, 0).instances[0].shards > 0);
-}
-
-#[test]
 fn the_form_drains_and_resumes() {
     let cluster = plain(2);
     for (action, draining) in [("drain", true), ("resume", false)] {
@@ -183,31 +123,100 @@ fn send_requests(cluster: &Cluster, shards: &[u32], minutes: u32) {
     }
 }
 
-#[test]
-fn balancing_is_paused_resumed_and_shown() {
-    assert_error(api(&plain(2), 0, Method::PUT, PAUSE), 409, "no such shard table with balance_by_load");
+mod slow {
+    use super::*;
 
-    let cluster = start(2, 12, Duration::ZERO, ShardingBuilder::balance_by_load);
-    let on_first = status(&cluster, 0).shards.into_iter().filter(|shard| shard.owner.as_deref() == Some("node-0"));
-    let hot: Vec<_> = on_first.map(|shard| shard.shard).take(4).collect();
-    let imbalance = || metric_value(&cluster.run(async { cluster.node(1).metrics() }), "annulus_shard_load_imbalance");
+    #[test]
+    fn json_page_and_metrics_show_owner_epoch_and_moves() {
+        let store = Arc::new(MemoryBackend::default());
+        let cluster = start(3, 12, Duration::ZERO, |builder| builder.leases(store.clone(), Duration::from_secs(10)));
+        assert_eq!(api(&cluster, 2, Method::PUT, DRAIN).0, 200);
+        cluster.advance(Duration::from_secs(5));
 
-    assert_eq!(api(&cluster, 1, Method::PUT, PAUSE).0, 200);
-    assert!(status(&cluster, 0).balancing.unwrap().paused);
-    send_requests(&cluster, &hot, 6);
-    assert_eq!(imbalance(), 2.0);
-    let html = page(&cluster, "/shards");
-    assert!(
-        html.contains("paused") && html.contains("<rect width=\"0%\"") && !html.contains("moved for load"),
-        "{html}"
-    );
+        let expected = status(&cluster, 0);
+        assert!(
+            expected.shards.iter().any(|shard| shard.moves > 0) && expected.shards.iter().all(|shard| shard.epoch > 0)
+        );
+        for target in ["/api/v1/shards", "/shards", "/api/v1/shards?table=jobs&ring=ring"] {
+            let listed: ShardTables = serde_json::from_str(&api(&cluster, 0, Method::GET, target).1).unwrap();
+            assert_eq!((&*listed.node, &listed.tables[..]), ("node-0", std::slice::from_ref(&expected)));
+        }
+        let html = page(&cluster, "/shards");
+        let metrics: Vec<_> = cluster.run(async { cluster.nodes().map(|node| (node.id(), node.metrics())).collect() });
+        for shard in &expected.shards {
+            let number = shard.shard;
+            let owner = shard.owner.as_deref().unwrap();
+            let epoch = shard.epoch;
+            let moves = shard.moves;
+            let row =
+                format!(">{number}</th><td><bdi>{owner}</bdi></td><td>running</td><td>{epoch}</td><td>{moves}</td>");
+            assert!(html.contains(&row), "{row}: {html}");
+            for (name, value) in [("epoch", epoch), ("moves", moves)] {
+                let line = format!("annulus_shard_{name}{{ring=\"ring\",table=\"jobs\",shard=\"{number}\"}} {value}\n");
+                let exporters = metrics.iter().filter(|(_, text)| text.contains(&line)).map(|(id, _)| *id);
+                assert_eq!(exporters.collect::<Vec<_>>(), [owner], "{line}");
+            }
+        }
+        let values = |name: &str| metrics.iter().map(|(_, text)| metric_value(text, name)).collect::<Vec<_>>();
+        assert_eq!(values("annulus_shards{ring=\"ring\",table=\"jobs\",state=\"running\"}"), [12.0; 3]);
+        assert_eq!(values("annulus_shard_draining"), [0.0, 0.0, 1.0]);
+        assert_eq!(values("annulus_shards_owned").iter().sum::<f64>(), 12.0);
+        assert!(values("annulus_shard_starts_total")[2] > 0.0);
+        assert_eq!(values("annulus_shard_starts_total")[2], values("annulus_shard_stops_total")[2]);
+        assert!(page(&cluster, "/").contains("shards?table=jobs&amp;ring=ring"));
 
-    assert_eq!(api(&cluster, 0, Method::DELETE, PAUSE).0, 200);
-    send_requests(&cluster, &hot, 4);
-    assert!(imbalance() < 1.05, "{}", imbalance());
-    assert_eq!(page(&cluster, "/shards").matches("moved for load").count(), 2);
-    assert!(!page(&cluster, "/").contains("cannot be balanced"));
+        store.set_available(false);
+        cluster.advance(Duration::from_secs(30));
+        let html = page(&cluster, "/shards");
+        assert!(html.contains("lease store") && html.contains("unowned") && !html.contains("all running"), "{html}");
+        let metrics = cluster.run(async { cluster.node(0).metrics() });
+        assert_eq!(metric_value(&metrics, "annulus_shard_leases_lost_total"), 1.0);
+        assert_eq!(metric_value(&metrics, "annulus_shards_owned"), 0.0);
+    }
 
-    send_requests(&cluster, &[7, 7], 6);
-    assert!(page(&cluster, "/").contains("share of the load: shard 7."));
+    #[test]
+    fn a_slow_drain_is_unfinished_until_the_shards_run_elsewhere() {
+        let cluster =
+            start(2, 12, Duration::from_secs(30), |builder| builder.handoff_timeout(Duration::from_secs(120)));
+        let drain = || serde_json::from_str::<ShardDrain>(&api(&cluster, 0, Method::PUT, DRAIN).1).unwrap();
+        let first = drain();
+        assert!(!first.finished && first.status.tables[0].count(ShardState::Moving) > 0, "{first:?}");
+        assert!(page(&cluster, "/shards").contains("next: <bdi>node-1</bdi>"));
+        assert!(drain().finished);
+        assert!(status(&cluster, 1).shards.iter().all(|shard| shard.owner.as_deref() == Some("node-1")));
+
+        let resumed: ShardTables = serde_json::from_str(&api(&cluster, 0, Method::DELETE, DRAIN).1).unwrap();
+        assert!(!resumed.tables[0].draining);
+        cluster.until("node-0 runs shards again", || status(&cluster, 0).instances[0].shards > 0);
+    }
+
+    #[test]
+    fn balancing_is_paused_resumed_and_shown() {
+        assert_error(api(&plain(2), 0, Method::PUT, PAUSE), 409, "no such shard table with balance_by_load");
+
+        let cluster = start(2, 12, Duration::ZERO, ShardingBuilder::balance_by_load);
+        let on_first = status(&cluster, 0).shards.into_iter().filter(|shard| shard.owner.as_deref() == Some("node-0"));
+        let hot: Vec<_> = on_first.map(|shard| shard.shard).take(4).collect();
+        let imbalance =
+            || metric_value(&cluster.run(async { cluster.node(1).metrics() }), "annulus_shard_load_imbalance");
+
+        assert_eq!(api(&cluster, 1, Method::PUT, PAUSE).0, 200);
+        assert!(status(&cluster, 0).balancing.unwrap().paused);
+        send_requests(&cluster, &hot, 6);
+        assert_eq!(imbalance(), 2.0);
+        let html = page(&cluster, "/shards");
+        assert!(
+            html.contains("paused") && html.contains("<rect width=\"0%\"") && !html.contains("moved for load"),
+            "{html}"
+        );
+
+        assert_eq!(api(&cluster, 0, Method::DELETE, PAUSE).0, 200);
+        send_requests(&cluster, &hot, 4);
+        assert!(imbalance() < 1.05, "{}", imbalance());
+        assert_eq!(page(&cluster, "/shards").matches("moved for load").count(), 2);
+        assert!(!page(&cluster, "/").contains("cannot be balanced"));
+
+        send_requests(&cluster, &[7, 7], 6);
+        assert!(page(&cluster, "/").contains("share of the load: shard 7."));
+    }
 }

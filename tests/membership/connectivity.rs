@@ -322,27 +322,6 @@ async fn failed_etcd_endpoint_is_reported_although_failover_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn endpoints_of_two_etcd_clusters_are_reported_for_the_store_and_for_leases() {
-    let Some(mut one) = Etcd::start() else { return };
-    let Some(mut other) = Etcd::start() else { return };
-    one.enable_accounts("node", "secret", "team/");
-    other.enable_accounts("node", "secret", "team/");
-    for store in [StoreKind::Etcd, StoreKind::InMemory] {
-        let mut config = config(1);
-        config.kv.store = store;
-        config.kv.root = "team/".to_owned();
-        config.kv.lease_stores = vec!["etcd".to_owned()];
-        config.kv.etcd.endpoints = vec![one.host(), one.host(), other.host()];
-        config.kv.etcd.username = "node".to_owned();
-        config.kv.etcd.password = "secret".into();
-        let node = Node::builder(config).start().await.unwrap();
-        let text = until_problem(&node, "etcd_clusters_differ", "").await.text;
-        assert!(text.contains(&one.host()) && text.contains(&other.host()), "{text}");
-        node.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_direct_path_is_reported_although_indirect_probes_succeed() {
     let network = MemoryNetwork::new();
     let one = start(&network, 1, &[], |_| {}).await;
@@ -444,5 +423,30 @@ async fn mistyped_ring_key_reports_unknown_ring_and_the_key_that_peers_use() {
     assert!(problem(&fellow, "unknown_ring", RING).is_none(), "{:?}", fellow.problems());
     for node in [one, two, lost, fellow] {
         node.stop().await;
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn endpoints_of_two_etcd_clusters_are_reported_for_the_store_and_for_leases() {
+        let Some(mut one) = Etcd::start() else { return };
+        let Some(mut other) = Etcd::start() else { return };
+        one.enable_accounts("node", "secret", "team/");
+        other.enable_accounts("node", "secret", "team/");
+        for store in [StoreKind::Etcd, StoreKind::InMemory] {
+            let mut config = config(1);
+            config.kv.store = store;
+            config.kv.root = "team/".to_owned();
+            config.kv.lease_stores = vec!["etcd".to_owned()];
+            config.kv.etcd.endpoints = vec![one.host(), one.host(), other.host()];
+            config.kv.etcd.username = "node".to_owned();
+            config.kv.etcd.password = "secret".into();
+            let node = Node::builder(config).start().await.unwrap();
+            let text = until_problem(&node, "etcd_clusters_differ", "").await.text;
+            assert!(text.contains(&one.host()) && text.contains(&other.host()), "{text}");
+            node.stop().await;
+        }
     }
 }

@@ -80,31 +80,6 @@ async fn safe(node: &Node, step: LabelStep, to: &str) -> LabelPlan {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_without_a_label_gets_one_in_three_rounds_under_load() {
-    const ROUNDS: &[(LabelStep, Round)] = &[
-        (LabelStep::Accept, |_| {}),
-        (LabelStep::Accept, |memberlist| memberlist.cluster_label_verification_disabled = true),
-        (LabelStep::Send, |memberlist| memberlist.cluster_label = "prod".into()),
-        (LabelStep::Verify, |memberlist| memberlist.cluster_label_verification_disabled = false),
-    ];
-    roll_out(ROUNDS, "prod").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_changes_its_label_and_never_accepts_any_other() {
-    const ROUNDS: &[(LabelStep, Round)] = &[
-        (LabelStep::Accept, |memberlist| memberlist.cluster_label = "old".into()),
-        (LabelStep::Accept, |memberlist| memberlist.accepted_labels = vec!["new".into()]),
-        (LabelStep::Send, |memberlist| {
-            memberlist.cluster_label = "new".into();
-            memberlist.accepted_labels = vec!["old".into()];
-        }),
-        (LabelStep::Verify, |memberlist| memberlist.accepted_labels.clear()),
-    ];
-    roll_out(ROUNDS, "new").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn label_plan_names_the_node_that_missed_a_round() {
     let fleet = Fleet::start(3, |number, config| {
         // The third node missed the first step of the label change, which disables label verification.
@@ -150,4 +125,33 @@ async fn clusters_with_different_labels_stay_separate_in_either_join_direction()
     assert_eq!(ours.nodes[1].ring(RING).unwrap().snapshot().instances().len(), 2);
     open.stop().await;
     ours.stop().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_cluster_without_a_label_gets_one_in_three_rounds_under_load() {
+        const ROUNDS: &[(LabelStep, Round)] = &[
+            (LabelStep::Accept, |_| {}),
+            (LabelStep::Accept, |memberlist| memberlist.cluster_label_verification_disabled = true),
+            (LabelStep::Send, |memberlist| memberlist.cluster_label = "prod".into()),
+            (LabelStep::Verify, |memberlist| memberlist.cluster_label_verification_disabled = false),
+        ];
+        roll_out(ROUNDS, "prod").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_cluster_changes_its_label_and_never_accepts_any_other() {
+        const ROUNDS: &[(LabelStep, Round)] = &[
+            (LabelStep::Accept, |memberlist| memberlist.cluster_label = "old".into()),
+            (LabelStep::Accept, |memberlist| memberlist.accepted_labels = vec!["new".into()]),
+            (LabelStep::Send, |memberlist| {
+                memberlist.cluster_label = "new".into();
+                memberlist.accepted_labels = vec!["old".into()];
+            }),
+            (LabelStep::Verify, |memberlist| memberlist.accepted_labels.clear()),
+        ];
+        roll_out(ROUNDS, "new").await;
+    }
 }

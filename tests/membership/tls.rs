@@ -63,76 +63,6 @@ fn addresses(fleet: &Fleet) -> Vec<std::net::SocketAddr> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_with_the_same_ca_share_a_ring_and_others_are_rejected() {
-    let ours = Authority::new("ours");
-    let theirs = Authority::new("theirs");
-    let files = MemberFiles::of(&ours);
-    let foreign = MemberFiles::of(&theirs);
-    let own = files.path("ca");
-    let fleet = Fleet::start(3, move |_, config| {
-        patient(config);
-        files.apply(config);
-    })
-    .await;
-    let first = &fleet.nodes[0];
-    for direction in ["in", "out"] {
-        let resumed = format!("annulus_tls_handshakes_total{{direction=\"{direction}\",kind=\"resumed\"}}");
-        until_with_state("handshakes are resumed", || first.metrics(), async || metric_value(first, &resumed) > 10.0)
-            .await;
-    }
-    let shows = metric_value(first, "annulus_tls_certificate_expiry_timestamp_seconds{certificate=\"own\"}");
-    assert!(shows > 1.7e9, "{}", first.metrics());
-    assert!(fleet.nodes.iter().all(|node| problem(node, "tls_failed").is_none()));
-
-    // With different CAs, each side rejects the other and reports why.
-    let other = stranger(&fleet, 4, |config| foreign.apply(config)).await;
-    let refused = other.join(addresses(&fleet)).await.unwrap_err().to_string();
-    assert!(refused.contains("the peer's certificate is not signed by the authorities in"), "{refused}");
-    failed(first, "in", "refused").await;
-    let said = wait_for_problem(first, "tls_failed").await;
-    assert!(said.subject == "127.0.0.1" && said.text.contains("rejected this node's certificate"), "{said}");
-    let refused = first.join(vec![other.gossip_addr().unwrap()]).await.unwrap_err().to_string();
-    assert!(refused.contains("check that memberlist.tls_ca_path on this node"), "{refused}");
-
-    // A node that skips verification is still rejected, because TLS is mutual.
-    let lenient = stranger(&fleet, 5, |config| {
-        foreign.apply(config);
-        config.memberlist.tls_insecure_skip_verify = true;
-    })
-    .await;
-    let refused = lenient.join(addresses(&fleet)).await.unwrap_err().to_string();
-    assert!(refused.contains("the peer rejected this node's certificate"), "{refused}");
-    failed(first, "in", "untrusted").await;
-
-    // Try a node without TLS, and an HTTP client without a certificate.
-    let plain = stranger(&fleet, 6, |config| {
-        config.memberlist = Config::default().memberlist.with(|m| {
-            m.transport = TransportKind::Tcp;
-            m.bind_addr = vec![[127, 0, 0, 1].into()];
-            m.bind_port = 0;
-        });
-    })
-    .await;
-    let refused = plain.join(addresses(&fleet)).await.unwrap_err().to_string();
-    assert!(refused.contains("closed the connection without an answer"), "{refused}");
-    failed(first, "in", "no_tls").await;
-    let refused = first.join(vec![plain.gossip_addr().unwrap()]).await.unwrap_err().to_string();
-    assert!(refused.contains("it may not have TLS enabled"), "{refused}");
-    let tls = ConsulTls { ca_path: Some(own), ..ConsulTls::default() };
-    let client = ConsulOptions { host: addresses(&fleet)[0].to_string(), tls: Some(tls), ..ConsulOptions::default() };
-    ConsulStore::new(client, codecs()).unwrap().get("key").await.unwrap_err();
-    failed(first, "in", "no_certificate").await;
-
-    for stranger in [other, lenient, plain] {
-        assert_eq!(live_members(&stranger), [stranger.id()]);
-        assert_eq!(ring_ids(&stranger), [stranger.id()]);
-        stranger.stop().await;
-    }
-    fleet.complete().await;
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_version_or_cipher_mismatch_is_rejected_and_names_the_settings() {
     let files = Arc::new(MemberFiles::of(&Authority::new("ours")));
     let fleet = Fleet::start(1, move |_, config| files.apply(config)).await;
@@ -161,149 +91,6 @@ async fn tls_version_or_cipher_mismatch_is_rejected_and_names_the_settings() {
         let said = wait_for_problem(&node, "tls_failed").await;
         assert!(said.text.contains("memberlist.tls_min_version and tls_cipher_suites"), "{said}");
         node.stop().await;
-    }
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_handshakes_do_not_block_joins() {
-    let files = MemberFiles::of(&Authority::new("ours"));
-    let mut fleet = Fleet::start(2, move |_, config| {
-        patient(config);
-        files.apply(config);
-    })
-    .await;
-    // Send an incomplete handshake, and bytes that are not a handshake.
-    let begin = |bytes: &[u8]| {
-        let mut stream = std::net::TcpStream::connect(addresses(&fleet)[0]).unwrap();
-        stream.write_all(bytes).unwrap();
-        stream
-    };
-    let hanging: Vec<_> = (0..200).map(|_| begin(&[22, 3, 1])).collect();
-    let nonsense = begin(&[22; 100]);
-    failed(&fleet.nodes[0], "in", "no_tls").await;
-    fleet.add(3).await;
-    fleet.complete().await;
-    failed(&fleet.nodes[0], "in", "timeout").await;
-    drop((hanging, nonsense));
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_rotate_without_restart_and_invalid_ones_are_ignored() {
-    let (old, new) = (Authority::new("old"), Authority::new("new"));
-    let files = Arc::new([(); 3].map(|()| MemberFiles::of(&old)));
-    let mut fleet = Fleet::start(2, {
-        let files = files.clone();
-        move |number, config| {
-            patient(config);
-            files[(number - 1) % 3].apply(config);
-            config.memberlist.tls_server_name = "members".to_owned();
-        }
-    })
-    .await;
-    let mut events: Vec<_> = fleet.nodes.iter().map(Node::events).collect();
-
-    // Unusable files are reported with the reason, and the last good ones stay in use.
-    let first = fleet.nodes[0].clone();
-    let mine = &files[0];
-    let good = old.certificate(&["members"], in_days(200));
-    let half = (good.0[..good.0.len() / 2].to_owned(), good.1.clone());
-    for (wrong, says) in [
-        (half, "in the middle of a certificate"),
-        (old.certificate(&["members"], days_ago(1)), "is not valid now"),
-        (new.certificate(&["members"], in_days(200)), "is not signed by the authorities in"),
-        (old.certificate(&["127.0.0.1"], in_days(200)), "is not valid for members"),
-        ((good.0.clone(), old.certificate(&["members"], in_days(200)).1), "cannot be used"),
-    ] {
-        mine.set_certificate(wrong);
-        let seen = || problem(&first, "certificate_not_used");
-        let told = async || seen().is_some_and(|it| it.text.contains(says));
-        until_with_state(&format!("the node reports: {says}"), seen, told).await;
-    }
-    fleet.add(3).await;
-    fleet.complete().await;
-    mine.set_certificate(good);
-    wait_until_cleared(&first, "certificate_not_used").await;
-
-    // Rotate the CA: all nodes trust both, then all present new certificates, then all drop the old CA.
-    let ends = |node: &Node, what: &str| {
-        metric_value(node, &format!("annulus_tls_certificate_expiry_timestamp_seconds{{certificate=\"{what}\"}}"))
-    };
-    let in_force = async |what: &str, replace: &dyn Fn(&MemberFiles)| {
-        let before: Vec<f64> = fleet.nodes.iter().map(|node| ends(node, what)).collect();
-        files.iter().for_each(replace);
-        let changed = || fleet.nodes.iter().map(|node| ends(node, what)).collect::<Vec<_>>();
-        let all = async || changed().iter().zip(&before).all(|(now, before)| now != before);
-        until_with_state(&format!("the new {what} is in force"), changed, all).await;
-    };
-    let longer = old.until(in_days(1100));
-    in_force("authority", &|files| files.trust(&[&longer, &new])).await;
-    in_force("own", &|files| files.set_certificate(new.certificate(&["members"], in_days(300)))).await;
-    let newer = new.until(in_days(1200));
-    in_force("authority", &|files| files.trust(&[&newer])).await;
-    fleet.take(&id(3)).leave().await;
-    fleet.add(3).await;
-    fleet.complete().await;
-    let late = MemberFiles::of(&old);
-    let late = stranger(&fleet, 4, |config| {
-        late.apply(config);
-        config.memberlist.tls_server_name = "members".to_owned();
-    })
-    .await;
-    assert!(late.join(addresses(&fleet)).await.is_err(), "the old CA is no longer trusted");
-    late.stop().await;
-    for events in &mut events {
-        while let Some(event) = events.next().now_or_never().flatten() {
-            assert!(!matches!(event, NodeEvent::MemberFailed { .. }), "{event:?}");
-        }
-    }
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rolling_switch_to_tls_marks_no_member_failed() {
-    let files = MemberFiles::of(&Authority::new("ours"));
-    let step = Arc::new(AtomicUsize::new(0));
-    let mut fleet = Fleet::start(3, {
-        let step = step.clone();
-        move |_, config| {
-            config.memberlist.transport = TransportKind::Tcp;
-            patient(config);
-            let modes = [None, Some(TlsMode::Allow), Some(TlsMode::Prefer), Some(TlsMode::Require)];
-            if let Some(mode) = modes[step.load(Ordering::SeqCst)] {
-                files.apply(config);
-                config.memberlist.tls_mode = mode;
-            }
-        }
-    })
-    .await;
-    let plain = |node: &Node| metric_value(node, "annulus_tls_handshakes_total{direction=\"in\",kind=\"plain\"}");
-    for next in 1..=3 {
-        step.store(next, Ordering::SeqCst);
-        for number in 1..=3 {
-            let leaving = fleet.take(&id(number));
-            let mut events: Vec<_> = fleet.nodes.iter().map(Node::events).collect();
-            leaving.leave().await;
-            fleet.add(number).await;
-            fleet.complete().await;
-            for events in &mut events {
-                while let Some(event) = events.next().now_or_never().flatten() {
-                    assert!(!matches!(event, NodeEvent::MemberFailed { .. }), "step {next}: {event:?}");
-                }
-            }
-        }
-        for node in &fleet.nodes {
-            let told =
-                node.problems().iter().any(|it| it.code == "configuration" && it.subject == "memberlist.tls_mode");
-            assert_eq!(told, next < 3, "intermediate TLS modes are reported");
-        }
-        if next == 2 {
-            // No node may receive plaintext any more. An operator checks this metric before the last step.
-            let before: Vec<f64> = fleet.nodes.iter().map(plain).collect();
-            fleet.wait_for_heartbeats().await;
-            assert_eq!(fleet.nodes.iter().map(plain).collect::<Vec<_>>(), before);
-        }
     }
     fleet.stop().await;
 }
@@ -352,4 +139,226 @@ async fn invalid_tls_files_or_settings_fail_startup() {
     config.memberlist.advertise_addr = "127.0.0.1".to_owned();
     let text = Node::builder(config).transport(Arc::new(endpoint)).start().await.err().unwrap().to_string();
     assert!(text.contains("NodeBuilder::transport"), "{text}");
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn members_with_the_same_ca_share_a_ring_and_others_are_rejected() {
+        let ours = Authority::new("ours");
+        let theirs = Authority::new("theirs");
+        let files = MemberFiles::of(&ours);
+        let foreign = MemberFiles::of(&theirs);
+        let own = files.path("ca");
+        let fleet = Fleet::start(3, move |_, config| {
+            patient(config);
+            files.apply(config);
+        })
+        .await;
+        let first = &fleet.nodes[0];
+        for direction in ["in", "out"] {
+            let resumed = format!("annulus_tls_handshakes_total{{direction=\"{direction}\",kind=\"resumed\"}}");
+            until_with_state(
+                "handshakes are resumed",
+                || first.metrics(),
+                async || metric_value(first, &resumed) > 10.0,
+            )
+            .await;
+        }
+        let shows = metric_value(first, "annulus_tls_certificate_expiry_timestamp_seconds{certificate=\"own\"}");
+        assert!(shows > 1.7e9, "{}", first.metrics());
+        assert!(fleet.nodes.iter().all(|node| problem(node, "tls_failed").is_none()));
+
+        // With different CAs, each side rejects the other and reports why.
+        let other = stranger(&fleet, 4, |config| foreign.apply(config)).await;
+        let refused = other.join(addresses(&fleet)).await.unwrap_err().to_string();
+        assert!(refused.contains("the peer's certificate is not signed by the authorities in"), "{refused}");
+        failed(first, "in", "refused").await;
+        let said = wait_for_problem(first, "tls_failed").await;
+        assert!(said.subject == "127.0.0.1" && said.text.contains("rejected this node's certificate"), "{said}");
+        let refused = first.join(vec![other.gossip_addr().unwrap()]).await.unwrap_err().to_string();
+        assert!(refused.contains("check that memberlist.tls_ca_path on this node"), "{refused}");
+
+        // A node that skips verification is still rejected, because TLS is mutual.
+        let lenient = stranger(&fleet, 5, |config| {
+            foreign.apply(config);
+            config.memberlist.tls_insecure_skip_verify = true;
+        })
+        .await;
+        let refused = lenient.join(addresses(&fleet)).await.unwrap_err().to_string();
+        assert!(refused.contains("the peer rejected this node's certificate"), "{refused}");
+        failed(first, "in", "untrusted").await;
+
+        // Try a node without TLS, and an HTTP client without a certificate.
+        let plain = stranger(&fleet, 6, |config| {
+            config.memberlist = Config::default().memberlist.with(|m| {
+                m.transport = TransportKind::Tcp;
+                m.bind_addr = vec![[127, 0, 0, 1].into()];
+                m.bind_port = 0;
+            });
+        })
+        .await;
+        let refused = plain.join(addresses(&fleet)).await.unwrap_err().to_string();
+        assert!(refused.contains("closed the connection without an answer"), "{refused}");
+        failed(first, "in", "no_tls").await;
+        let refused = first.join(vec![plain.gossip_addr().unwrap()]).await.unwrap_err().to_string();
+        assert!(refused.contains("it may not have TLS enabled"), "{refused}");
+        let tls = ConsulTls { ca_path: Some(own), ..ConsulTls::default() };
+        let client =
+            ConsulOptions { host: addresses(&fleet)[0].to_string(), tls: Some(tls), ..ConsulOptions::default() };
+        ConsulStore::new(client, codecs()).unwrap().get("key").await.unwrap_err();
+        failed(first, "in", "no_certificate").await;
+
+        for stranger in [other, lenient, plain] {
+            assert_eq!(live_members(&stranger), [stranger.id()]);
+            assert_eq!(ring_ids(&stranger), [stranger.id()]);
+            stranger.stop().await;
+        }
+        fleet.complete().await;
+        fleet.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn stalled_handshakes_do_not_block_joins() {
+        let files = MemberFiles::of(&Authority::new("ours"));
+        let mut fleet = Fleet::start(2, move |_, config| {
+            patient(config);
+            files.apply(config);
+        })
+        .await;
+        // Send an incomplete handshake, and bytes that are not a handshake.
+        let begin = |bytes: &[u8]| {
+            let mut stream = std::net::TcpStream::connect(addresses(&fleet)[0]).unwrap();
+            stream.write_all(bytes).unwrap();
+            stream
+        };
+        let hanging: Vec<_> = (0..200).map(|_| begin(&[22, 3, 1])).collect();
+        let nonsense = begin(&[22; 100]);
+        failed(&fleet.nodes[0], "in", "no_tls").await;
+        fleet.add(3).await;
+        fleet.complete().await;
+        failed(&fleet.nodes[0], "in", "timeout").await;
+        drop((hanging, nonsense));
+        fleet.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn certificates_rotate_without_restart_and_invalid_ones_are_ignored() {
+        let (old, new) = (Authority::new("old"), Authority::new("new"));
+        let files = Arc::new([(); 3].map(|()| MemberFiles::of(&old)));
+        let mut fleet = Fleet::start(2, {
+            let files = files.clone();
+            move |number, config| {
+                patient(config);
+                files[(number - 1) % 3].apply(config);
+                config.memberlist.tls_server_name = "members".to_owned();
+            }
+        })
+        .await;
+        let mut events: Vec<_> = fleet.nodes.iter().map(Node::events).collect();
+
+        // Unusable files are reported with the reason, and the last good ones stay in use.
+        let first = fleet.nodes[0].clone();
+        let mine = &files[0];
+        let good = old.certificate(&["members"], in_days(200));
+        let half = (good.0[..good.0.len() / 2].to_owned(), good.1.clone());
+        for (wrong, says) in [
+            (half, "in the middle of a certificate"),
+            (old.certificate(&["members"], days_ago(1)), "is not valid now"),
+            (new.certificate(&["members"], in_days(200)), "is not signed by the authorities in"),
+            (old.certificate(&["127.0.0.1"], in_days(200)), "is not valid for members"),
+            ((good.0.clone(), old.certificate(&["members"], in_days(200)).1), "cannot be used"),
+        ] {
+            mine.set_certificate(wrong);
+            let seen = || problem(&first, "certificate_not_used");
+            let told = async || seen().is_some_and(|it| it.text.contains(says));
+            until_with_state(&format!("the node reports: {says}"), seen, told).await;
+        }
+        fleet.add(3).await;
+        fleet.complete().await;
+        mine.set_certificate(good);
+        wait_until_cleared(&first, "certificate_not_used").await;
+
+        // Rotate the CA: all nodes trust both, then all present new certificates, then all drop the old CA.
+        let ends = |node: &Node, what: &str| {
+            metric_value(node, &format!("annulus_tls_certificate_expiry_timestamp_seconds{{certificate=\"{what}\"}}"))
+        };
+        let in_force = async |what: &str, replace: &dyn Fn(&MemberFiles)| {
+            let before: Vec<f64> = fleet.nodes.iter().map(|node| ends(node, what)).collect();
+            files.iter().for_each(replace);
+            let changed = || fleet.nodes.iter().map(|node| ends(node, what)).collect::<Vec<_>>();
+            let all = async || changed().iter().zip(&before).all(|(now, before)| now != before);
+            until_with_state(&format!("the new {what} is in force"), changed, all).await;
+        };
+        let longer = old.until(in_days(1100));
+        in_force("authority", &|files| files.trust(&[&longer, &new])).await;
+        in_force("own", &|files| files.set_certificate(new.certificate(&["members"], in_days(300)))).await;
+        let newer = new.until(in_days(1200));
+        in_force("authority", &|files| files.trust(&[&newer])).await;
+        fleet.take(&id(3)).leave().await;
+        fleet.add(3).await;
+        fleet.complete().await;
+        let late = MemberFiles::of(&old);
+        let late = stranger(&fleet, 4, |config| {
+            late.apply(config);
+            config.memberlist.tls_server_name = "members".to_owned();
+        })
+        .await;
+        assert!(late.join(addresses(&fleet)).await.is_err(), "the old CA is no longer trusted");
+        late.stop().await;
+        for events in &mut events {
+            while let Some(event) = events.next().now_or_never().flatten() {
+                assert!(!matches!(event, NodeEvent::MemberFailed { .. }), "{event:?}");
+            }
+        }
+        fleet.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn rolling_switch_to_tls_marks_no_member_failed() {
+        let files = MemberFiles::of(&Authority::new("ours"));
+        let step = Arc::new(AtomicUsize::new(0));
+        let mut fleet = Fleet::start(3, {
+            let step = step.clone();
+            move |_, config| {
+                config.memberlist.transport = TransportKind::Tcp;
+                patient(config);
+                let modes = [None, Some(TlsMode::Allow), Some(TlsMode::Prefer), Some(TlsMode::Require)];
+                if let Some(mode) = modes[step.load(Ordering::SeqCst)] {
+                    files.apply(config);
+                    config.memberlist.tls_mode = mode;
+                }
+            }
+        })
+        .await;
+        let plain = |node: &Node| metric_value(node, "annulus_tls_handshakes_total{direction=\"in\",kind=\"plain\"}");
+        for next in 1..=3 {
+            step.store(next, Ordering::SeqCst);
+            for number in 1..=3 {
+                let leaving = fleet.take(&id(number));
+                let mut events: Vec<_> = fleet.nodes.iter().map(Node::events).collect();
+                leaving.leave().await;
+                fleet.add(number).await;
+                fleet.complete().await;
+                for events in &mut events {
+                    while let Some(event) = events.next().now_or_never().flatten() {
+                        assert!(!matches!(event, NodeEvent::MemberFailed { .. }), "step {next}: {event:?}");
+                    }
+                }
+            }
+            for node in &fleet.nodes {
+                let told =
+                    node.problems().iter().any(|it| it.code == "configuration" && it.subject == "memberlist.tls_mode");
+                assert_eq!(told, next < 3, "intermediate TLS modes are reported");
+            }
+            if next == 2 {
+                // No node may receive plaintext any more. An operator checks this metric before the last step.
+                let before: Vec<f64> = fleet.nodes.iter().map(plain).collect();
+                fleet.wait_for_heartbeats().await;
+                assert_eq!(fleet.nodes.iter().map(plain).collect::<Vec<_>>(), before);
+            }
+        }
+        fleet.stop().await;
+    }
 }

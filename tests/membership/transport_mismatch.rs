@@ -88,15 +88,19 @@ async fn another_label_is_not_reported_as_another_transport() {
     tokio::join!(case(TransportKind::Udp), case(TransportKind::Tcp));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dskit_seed_is_reported_as_tcp() {
-    let Some(peer) = dskit("dskit-1", &["-memberlist.cluster-label="]).await else { return };
-    assert_mismatch(TransportKind::Udp, peer.gossip(), PLAIN).await;
-}
+mod slow {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_memberlist_seed_is_reported_as_udp() {
-    let address = Loopback::lease();
-    let Some(peer) = GoPeer::start(Library::Hashicorp, "go-1", &address, Settings::fast()).await else { return };
-    assert_mismatch(TransportKind::Tcp, peer.addr(), PLAIN).await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_dskit_seed_is_reported_as_tcp() {
+        let Some(peer) = dskit("dskit-1", &["-memberlist.cluster-label="]).await else { return };
+        assert_mismatch(TransportKind::Udp, peer.gossip(), PLAIN).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_memberlist_seed_is_reported_as_udp() {
+        let address = Loopback::lease();
+        let Some(peer) = GoPeer::start(Library::Hashicorp, "go-1", &address, Settings::fast()).await else { return };
+        assert_mismatch(TransportKind::Tcp, peer.addr(), PLAIN).await;
+    }
 }

@@ -171,94 +171,6 @@ async fn next<T>(watch: &mut (impl futures_util::Stream<Item = T> + Unpin), stop
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() {
-    let Some(consul) = Consul::start() else { return };
-    let runtime = RuntimeFile::new(WIRED);
-    let mut fleet = Fleet::start(5, customise(&consul, &runtime)).await;
-    let phase = |wanted: Phase| {
-        let nodes = fleet.nodes.clone();
-        move || nodes.iter().all(|node| node.migration().is_some_and(|status| status.phase == wanted))
-    };
-    assert!(phase(Phase::Wired)(), "{:?}", fleet.nodes[0].migration());
-    set_entry(&fleet.nodes[0], "nobody-writes-this", "x", 1).await;
-    let identity = identities(&fleet.nodes[0]);
-    let before = snapshots(&fleet);
-    let mut workload = Workload::with_pause(&fleet.nodes, Some(WRITE_PAUSE));
-    let watchers = Watchers::start(&fleet.nodes);
-    workload.wait_for_progress().await;
-
-    // Mirror.
-    runtime.write(MIRROR);
-    fleet.mirrored().await;
-    assert!(phase(Phase::Dual)());
-    set_entry(&fleet.nodes[1], "is-deleted-in-consul", "x", 1).await;
-    // Delete it from a node other than the writer, which still has the value.
-    values(&fleet.nodes[2]).delete("is-deleted-in-consul").await.unwrap();
-    workload.wait_for_progress().await;
-
-    // Flip, roll back, and flip again.
-    runtime.write(FLIPPED);
-    fleet.primary(StoreKind::Memberlist).await;
-    assert_same_owners(&fleet, &before);
-    workload.wait_for_progress().await;
-    assert!(phase(Phase::Flipped)());
-    for node in &fleet.nodes {
-        until("a key that nobody writes was copied", async || {
-            read(node, "nobody-writes-this", "x").await == Some(json!(1))
-        })
-        .await;
-        until("what was deleted in Consul is gone in gossip", async || {
-            values(node).get("is-deleted-in-consul").await.unwrap().is_none()
-        })
-        .await;
-    }
-    set_entry(&fleet.nodes[3], "is-deleted-in-gossip", "x", 1).await;
-    until("the mirror brings it to Consul", async || consul.has_key("annulus/kv/is-deleted-in-gossip")).await;
-    values(&fleet.nodes[3]).delete("is-deleted-in-gossip").await.unwrap();
-    until("the mirror deletes it in Consul", async || !consul.has_key("annulus/kv/is-deleted-in-gossip")).await;
-
-    runtime.write(FLIPPED_BACK);
-    fleet.primary(StoreKind::Consul).await;
-    assert_same_owners(&fleet, &before);
-    workload.wait_for_progress().await;
-    fleet.mirrored().await;
-    for node in &fleet.nodes {
-        assert!(values(node).get("is-deleted-in-gossip").await.unwrap().is_none());
-    }
-
-    runtime.write(FLIPPED);
-    fleet.primary(StoreKind::Memberlist).await;
-    assert_same_owners(&fleet, &before);
-    workload.wait_for_progress().await;
-
-    // Removing the `multi_kv_config` section from the runtime file changes nothing.
-    for text in ["# multi_kv_config is gone\n", "overrides: {}\n", ""] {
-        let reloads: Vec<_> = fleet.nodes.iter().map(|node| node.runtime_config().unwrap().reloads).collect();
-        runtime.write(text);
-        for (node, reloads) in fleet.nodes.iter().zip(reloads) {
-            until("the file is read", async || node.runtime_config().unwrap().reloads > reloads).await;
-        }
-    }
-    workload.wait_for_progress().await;
-    for node in &fleet.nodes {
-        let status = node.migration().unwrap();
-        assert_eq!((status.primary, status.mirror_enabled, status.flips_total), (StoreKind::Memberlist, true, 3));
-    }
-    watchers.stop().await;
-
-    // Tear down: a rolling restart with gossip alone.
-    for number in 1..=5 {
-        workload.retire(&fleet::id(number)).await;
-        assert!(fleet.tear_down(number).await.migration().is_none());
-        fleet.complete().await;
-    }
-    assert_eq!(identities(&fleet.nodes[0]), identity, "the same instances with the same tokens since the beginning");
-    assert_eq!(fleet.nodes[0].ring(RING).unwrap().snapshot().owners_changed(&before[0]), 0);
-    workload.stop_and_verify(&fleet).await;
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_started_mid_migration_uses_the_current_primary() {
     let Some(consul) = Consul::start() else { return };
     let runtime = RuntimeFile::new(MIRROR);
@@ -306,36 +218,6 @@ async fn nodes_that_start_when_gossip_is_primary_never_write_to_consul() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_flip_at_different_times_stay_one_ring() {
-    let Some(consul) = Consul::start() else { return };
-    // Each node has a runtime file of its own.
-    let files: Vec<_> = (0..4).map(|_| RuntimeFile::new(MIRROR)).collect();
-    let shared = customise(&consul, &files[0]);
-    let paths: Vec<_> = files.iter().map(RuntimeFile::path).collect();
-    let fleet = Fleet::start(4, move |number, config| {
-        shared(number, config);
-        config.runtime_config.file = vec![paths[number - 1].clone()];
-    })
-    .await;
-    fleet.mirrored().await;
-    let before = snapshots(&fleet);
-    let workload = Workload::with_pause(&fleet.nodes, Some(WRITE_PAUSE));
-    let watchers = Watchers::start(&fleet.nodes);
-    for (there, expected) in [(FLIPPED, StoreKind::Memberlist), (FLIPPED_BACK, StoreKind::Consul)] {
-        for (file, node) in files.iter().zip(&fleet.nodes) {
-            file.write(there);
-            until("one more node has flipped", async || node.migration().unwrap().primary == expected).await;
-            // Half of the nodes read from each store. All write to both.
-            workload.wait_for_progress().await;
-            assert_same_owners(&fleet, &before);
-        }
-    }
-    watchers.stop().await;
-    workload.stop_and_verify(&fleet).await;
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_the_flip_nodes_keep_working_without_consul() {
     let Some(mut consul) = Consul::start() else { return };
     let runtime = RuntimeFile::new(MIRROR);
@@ -364,4 +246,130 @@ async fn after_the_flip_nodes_keep_working_without_consul() {
     }
     until("heartbeats bring the ring to Consul again", async || consul.has_key(RING_KEY)).await;
     fleet.stop().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() {
+        let Some(consul) = Consul::start() else { return };
+        let runtime = RuntimeFile::new(WIRED);
+        let mut fleet = Fleet::start(5, customise(&consul, &runtime)).await;
+        let phase = |wanted: Phase| {
+            let nodes = fleet.nodes.clone();
+            move || nodes.iter().all(|node| node.migration().is_some_and(|status| status.phase == wanted))
+        };
+        assert!(phase(Phase::Wired)(), "{:?}", fleet.nodes[0].migration());
+        set_entry(&fleet.nodes[0], "nobody-writes-this", "x", 1).await;
+        let identity = identities(&fleet.nodes[0]);
+        let before = snapshots(&fleet);
+        let mut workload = Workload::with_pause(&fleet.nodes, Some(WRITE_PAUSE));
+        let watchers = Watchers::start(&fleet.nodes);
+        workload.wait_for_progress().await;
+
+        // Mirror.
+        runtime.write(MIRROR);
+        fleet.mirrored().await;
+        assert!(phase(Phase::Dual)());
+        set_entry(&fleet.nodes[1], "is-deleted-in-consul", "x", 1).await;
+        // Delete it from a node other than the writer, which still has the value.
+        values(&fleet.nodes[2]).delete("is-deleted-in-consul").await.unwrap();
+        workload.wait_for_progress().await;
+
+        // Flip, roll back, and flip again.
+        runtime.write(FLIPPED);
+        fleet.primary(StoreKind::Memberlist).await;
+        assert_same_owners(&fleet, &before);
+        workload.wait_for_progress().await;
+        assert!(phase(Phase::Flipped)());
+        for node in &fleet.nodes {
+            until("a key that nobody writes was copied", async || {
+                read(node, "nobody-writes-this", "x").await == Some(json!(1))
+            })
+            .await;
+            until("what was deleted in Consul is gone in gossip", async || {
+                values(node).get("is-deleted-in-consul").await.unwrap().is_none()
+            })
+            .await;
+        }
+        set_entry(&fleet.nodes[3], "is-deleted-in-gossip", "x", 1).await;
+        until("the mirror brings it to Consul", async || consul.has_key("annulus/kv/is-deleted-in-gossip")).await;
+        values(&fleet.nodes[3]).delete("is-deleted-in-gossip").await.unwrap();
+        until("the mirror deletes it in Consul", async || !consul.has_key("annulus/kv/is-deleted-in-gossip")).await;
+
+        runtime.write(FLIPPED_BACK);
+        fleet.primary(StoreKind::Consul).await;
+        assert_same_owners(&fleet, &before);
+        workload.wait_for_progress().await;
+        fleet.mirrored().await;
+        for node in &fleet.nodes {
+            assert!(values(node).get("is-deleted-in-gossip").await.unwrap().is_none());
+        }
+
+        runtime.write(FLIPPED);
+        fleet.primary(StoreKind::Memberlist).await;
+        assert_same_owners(&fleet, &before);
+        workload.wait_for_progress().await;
+
+        // Removing the `multi_kv_config` section from the runtime file changes nothing.
+        for text in ["# multi_kv_config is gone\n", "overrides: {}\n", ""] {
+            let reloads: Vec<_> = fleet.nodes.iter().map(|node| node.runtime_config().unwrap().reloads).collect();
+            runtime.write(text);
+            for (node, reloads) in fleet.nodes.iter().zip(reloads) {
+                until("the file is read", async || node.runtime_config().unwrap().reloads > reloads).await;
+            }
+        }
+        workload.wait_for_progress().await;
+        for node in &fleet.nodes {
+            let status = node.migration().unwrap();
+            assert_eq!((status.primary, status.mirror_enabled, status.flips_total), (StoreKind::Memberlist, true, 3));
+        }
+        watchers.stop().await;
+
+        // Tear down: a rolling restart with gossip alone.
+        for number in 1..=5 {
+            workload.retire(&fleet::id(number)).await;
+            assert!(fleet.tear_down(number).await.migration().is_none());
+            fleet.complete().await;
+        }
+        assert_eq!(
+            identities(&fleet.nodes[0]),
+            identity,
+            "the same instances with the same tokens since the beginning"
+        );
+        assert_eq!(fleet.nodes[0].ring(RING).unwrap().snapshot().owners_changed(&before[0]), 0);
+        workload.stop_and_verify(&fleet).await;
+        fleet.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn nodes_that_flip_at_different_times_stay_one_ring() {
+        let Some(consul) = Consul::start() else { return };
+        // Each node has a runtime file of its own.
+        let files: Vec<_> = (0..4).map(|_| RuntimeFile::new(MIRROR)).collect();
+        let shared = customise(&consul, &files[0]);
+        let paths: Vec<_> = files.iter().map(RuntimeFile::path).collect();
+        let fleet = Fleet::start(4, move |number, config| {
+            shared(number, config);
+            config.runtime_config.file = vec![paths[number - 1].clone()];
+        })
+        .await;
+        fleet.mirrored().await;
+        let before = snapshots(&fleet);
+        let workload = Workload::with_pause(&fleet.nodes, Some(WRITE_PAUSE));
+        let watchers = Watchers::start(&fleet.nodes);
+        for (there, expected) in [(FLIPPED, StoreKind::Memberlist), (FLIPPED_BACK, StoreKind::Consul)] {
+            for (file, node) in files.iter().zip(&fleet.nodes) {
+                file.write(there);
+                until("one more node has flipped", async || node.migration().unwrap().primary == expected).await;
+                // Half of the nodes read from each store. All write to both.
+                workload.wait_for_progress().await;
+                assert_same_owners(&fleet, &before);
+            }
+        }
+        watchers.stop().await;
+        workload.stop_and_verify(&fleet).await;
+        fleet.stop().await;
+    }
 }

@@ -140,45 +140,6 @@ fn the_runtime_file_and_its_saved_copy_select_between_two_custom_stores() {
 }
 
 #[test]
-#[expect(deprecated, reason = "orders the seal without waiting for the flip")]
-fn a_guided_migration_with_a_rollback_keeps_the_owners_and_uses_its_own_record() {
-    for stores @ [from, to] in [["redis", "memberlist"], ["redis", "postgres"]] {
-        let directory = tempfile::tempdir().unwrap();
-        let root = directory.path().to_owned();
-        let (builder, [redis, postgres]) = migrating(3, stores, move |number, config| {
-            config.migration.enabled = true;
-            config.node.data_dir = root.join(number.to_string()).display().to_string();
-            config.rings[0].unregister_on_shutdown = false;
-        });
-        let mut cluster = builder.start();
-        let before = digest(cluster.node(0));
-        for (goal, back, reads) in [(Stage::Flipped, false, to), (Stage::Shadow, true, from), (Stage::Clean, false, to)]
-        {
-            cluster.run(cluster.node(0).guide(GuideOrder { back, ..GuideOrder::to(goal) })).unwrap();
-            wait_for(&cluster, 0, goal);
-            cluster.kill(2);
-            cluster.restart(2);
-            cluster.complete();
-            assert!(all_read(&cluster, reads), "{from} to {to} at {goal}");
-            assert!(cluster.nodes().all(|node| digest(node) == before), "{from} to {to} at {goal}");
-        }
-        let steps = cluster.node(0).guided_move().unwrap().next_steps;
-        assert!(steps[0].contains(&format!("kv.store: {to} ")) && steps[0].contains(&format!("no use of {from} ")));
-        let refused = cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Wired))).unwrap_err().to_string();
-        assert!(refused.ends_with("no longer writes to redis"), "{refused}");
-        assert_no_placeholder(&get(&cluster, "/migration", "text/html"));
-
-        // Earlier releases read only `annulus-migration/decisions`, `annulus-migration/answers/` and `migration.json`.
-        let server = if to == "postgres" { &postgres } else { &redis };
-        let keys = cluster.run(server.list("collectors/annulus-migration/", Consistency::Linearizable)).unwrap();
-        let keys: Vec<_> = keys.into_iter().map(|(key, _)| key).collect();
-        assert_eq!(keys, ["decisions", "record"].map(|name| format!("collectors/annulus-migration/{to}.redis/{name}")));
-        let is_saved = |file: &str| directory.path().join("0").join(file).exists();
-        assert!(is_saved(&format!("migration.{to}.redis.json")) && !is_saved("migration.json"));
-    }
-}
-
-#[test]
 fn nodes_with_other_stores_block_a_guided_migration_and_the_verdict() {
     // Try both a built-in and a custom store. A node with only built-in stores writes its migration records in the
     // format of earlier releases.
@@ -252,5 +213,54 @@ fn a_missing_or_misnamed_backend_fails_the_start() {
         let register = |builder: NodeBuilder, name: &&str| builder.backend(*name, MemoryBackend::default());
         let error = registered.iter().fold(builder, register).start_blocking().err().unwrap().to_string();
         assert!(error.contains(expected), "{error}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[expect(deprecated, reason = "orders the seal without waiting for the flip")]
+    fn a_guided_migration_with_a_rollback_keeps_the_owners_and_uses_its_own_record() {
+        for stores @ [from, to] in [["redis", "memberlist"], ["redis", "postgres"]] {
+            let directory = tempfile::tempdir().unwrap();
+            let root = directory.path().to_owned();
+            let (builder, [redis, postgres]) = migrating(3, stores, move |number, config| {
+                config.migration.enabled = true;
+                config.node.data_dir = root.join(number.to_string()).display().to_string();
+                config.rings[0].unregister_on_shutdown = false;
+            });
+            let mut cluster = builder.start();
+            let before = digest(cluster.node(0));
+            for (goal, back, reads) in
+                [(Stage::Flipped, false, to), (Stage::Shadow, true, from), (Stage::Clean, false, to)]
+            {
+                cluster.run(cluster.node(0).guide(GuideOrder { back, ..GuideOrder::to(goal) })).unwrap();
+                wait_for(&cluster, 0, goal);
+                cluster.kill(2);
+                cluster.restart(2);
+                cluster.complete();
+                assert!(all_read(&cluster, reads), "{from} to {to} at {goal}");
+                assert!(cluster.nodes().all(|node| digest(node) == before), "{from} to {to} at {goal}");
+            }
+            let steps = cluster.node(0).guided_move().unwrap().next_steps;
+            assert!(steps[0].contains(&format!("kv.store: {to} ")) && steps[0].contains(&format!("no use of {from} ")));
+            let refused =
+                cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Wired))).unwrap_err().to_string();
+            assert!(refused.ends_with("no longer writes to redis"), "{refused}");
+            assert_no_placeholder(&get(&cluster, "/migration", "text/html"));
+
+            // Earlier releases read only `annulus-migration/decisions`, `annulus-migration/answers/` and
+            // `migration.json`.
+            let server = if to == "postgres" { &postgres } else { &redis };
+            let keys = cluster.run(server.list("collectors/annulus-migration/", Consistency::Linearizable)).unwrap();
+            let keys: Vec<_> = keys.into_iter().map(|(key, _)| key).collect();
+            assert_eq!(
+                keys,
+                ["decisions", "record"].map(|name| format!("collectors/annulus-migration/{to}.redis/{name}"))
+            );
+            let is_saved = |file: &str| directory.path().join("0").join(file).exists();
+            assert!(is_saved(&format!("migration.{to}.redis.json")) && !is_saved("migration.json"));
+        }
     }
 }

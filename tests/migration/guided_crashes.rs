@@ -62,87 +62,6 @@ fn guided_migration_flips_the_canary_first_and_rolls_back() {
 }
 
 #[test]
-#[expect(deprecated, reason = "orders the seal without waiting for the flip")]
-fn sealed_and_clean_stages_are_reported_with_next_steps_on_every_node() {
-    let cluster = guided::fleet(NODES, 2);
-    assert!(cluster.nodes().all(|node| node.guided_move().is_none() && node.stage() == Some(Stage::Wired)));
-    cluster.run(cluster.node(0).guide_strict(order(Stage::Shadow))).unwrap();
-    wait_for(&cluster, 0, Stage::Shadow);
-    // The stage must come from the guided decision. The store configuration alone would give `dual`.
-    assert!(cluster.nodes().all(|node| node.stage() == Some(Stage::Shadow) && !node.guided_move().unwrap().over));
-    for (stage, left) in [(Stage::Sealed, "annulus migrate finish"), (Stage::Clean, "kv.store: memberlist")] {
-        cluster.run(cluster.node(0).guide(order(stage))).unwrap();
-        wait_for(&cluster, 0, stage);
-        let since = cluster.node(0).guided_move().unwrap().since_unix_ms;
-        cluster.advance(120 * SECOND);
-        for node in cluster.nodes() {
-            let over = node.guided_move().unwrap();
-            assert_eq!((node.stage(), over.stage, over.over, over.since_unix_ms), (Some(stage), stage, true, since));
-            assert!(over.next_steps[0].contains(left), "{over:?}");
-            // At these stages the old store is expected to go stale. A rollback is impossible, but no problem is
-            // reported.
-            assert_eq!(node.migration().unwrap().rollback, Rollback::Impossible);
-            let blamed = ["mirror_behind", "fleet_on_other_store", "only_in_other_store", "primary_refuses_writes"];
-            assert!(node.problems().iter().all(|problem| !blamed.contains(&&*problem.code)), "{:?}", node.problems());
-        }
-    }
-}
-
-#[test]
-fn another_node_resumes_the_migration_without_data_loss_when_the_leader_dies() {
-    for seed in 0..6 {
-        let mut cluster = guided::fleet(NODES, seed);
-        let write = async |node: &Node, number: u64| {
-            let flags = node.kv::<annulus::kv::LwwMap<serde_json::Value>>(JSON_PREFIX);
-            let set = |flags: &mut annulus::kv::LwwMap<serde_json::Value>| {
-                flags.insert(Now::read(), number.to_string(), number.into());
-                Ok::<_, std::convert::Infallible>(())
-            };
-            flags.update("flags", set).await.unwrap();
-        };
-        cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
-        // Kill the node at a point that depends on the seed.
-        for number in 0..=seed * 3 {
-            cluster.run(write(cluster.node(1), number));
-            cluster.advance(SECOND);
-        }
-        cluster.kill(0);
-        cluster.advance(5 * SECOND);
-        cluster.run(cluster.node(2).guide_strict(order(Stage::Flipped))).unwrap();
-        cluster.advance(seed as u32 * SECOND);
-        cluster.restart(0);
-        wait_for(&cluster, 2, Stage::Flipped);
-        cluster.until("all read gossip", || cluster.nodes().all(|node| primary(node) == StoreKind::Memberlist));
-        for node in cluster.nodes() {
-            let flags = node.kv::<annulus::kv::LwwMap<serde_json::Value>>(JSON_PREFIX);
-            let found = cluster.run(flags.get("flags")).unwrap().unwrap();
-            assert_eq!(found.iter().count() as u64, seed * 3 + 1, "seed {seed}, {}", node.id());
-        }
-    }
-}
-
-#[test]
-fn partitioned_leader_waits_for_a_majority_and_reports_it() {
-    let cluster = guided::fleet(NODES, 3);
-    cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
-    wait_for(&cluster, 0, Stage::Flipped);
-    cluster.cut(&[0], &[1, 2, 3]);
-    let sees = || cluster.node(0).members().list.iter().filter(|member| member.is_live()).count();
-    cluster.until("node-0 sees nobody else", || sees() == 1);
-    // node-0 is cut off from gossip, but can still write its decisions to the shared store.
-    cluster.run(cluster.node(0).guide_strict(order(Stage::Wired))).unwrap();
-    // Wait until node-0 has dropped the other nodes from its member list.
-    cluster.advance(60 * SECOND);
-    let status = cluster.run(cluster.node(0).guide_status()).unwrap();
-    assert!(status.leads && status.waits[0].starts_with("majority: this node sees 1 of 4 nodes"), "{status:#?}");
-    assert_eq!((status.fleet.nodes.len(), status.fleet.gone.len()), (1, 3), "{status:#?}");
-    let stores = cluster.nodes().map(primary).collect::<Vec<_>>();
-    assert_eq!(stores, [StoreKind::Memberlist; NODES], "no node rolled back");
-    cluster.heal();
-    wait_for(&cluster, 0, Stage::Wired);
-}
-
-#[test]
 fn ack_is_removed_on_leave_and_rewritten_if_deleted_while_the_node_is_live() {
     let mut cluster = guided::fleet(NODES, 4);
     cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
@@ -186,49 +105,141 @@ fn one_of_two_concurrent_leaders_is_rejected() {
 }
 
 #[test]
-fn isolated_node_restores_its_stage_from_disk_and_reports_a_corrupt_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let memory = Memory::default();
-    let disks = folder.path().to_owned();
-    let shared = memory.clone();
-    let builder = Cluster::builder(NODES).configure(move |number, config| {
-        guided::configure(config);
-        config.node.data_dir = disks.join(number.to_string()).display().to_string();
-    });
-    let mut cluster = builder.build_with(move |_, builder| builder.memory_store(shared.clone())).start();
-    cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
-    wait_for(&cluster, 0, Stage::Flipped);
-
-    memory.set_available(false);
-    cluster.cut(&[3], &[0, 1, 2]);
-    cluster.kill(3);
-    cluster.restart(3);
-    cluster.advance(60 * SECOND);
-    assert_eq!((cluster.node(3).stage(), primary(cluster.node(3))), (Some(Stage::Flipped), StoreKind::Memberlist));
-
-    // Disable guided migration on node-3. Its static configuration alone would select the old store.
-    let unguided = Config::clone(cluster.node(3).config()).with(|config| {
-        config.migration.enabled = false;
-        // This node uses real sockets.
-        config.memberlist.bind_addr = vec![[127, 0, 0, 1].into()];
-        config.memberlist.bind_port = 0;
-        config.memberlist.join_members.clear();
-    });
-    cluster.kill(3);
-    let refused = cluster.run(async { Node::builder(unguided).start_local() }).unwrap_err().to_string();
-    assert!(refused.contains("is part of a guided migration that is at flipped"), "{refused}");
-
-    std::fs::write(folder.path().join("3/migration.json"), "{").unwrap();
-    cluster.restart(3);
-    assert!(cluster.node(3).problems().iter().any(|problem| problem.code == "migration_forgotten"));
-    cluster.heal();
-    cluster.until("gossip tells it", || primary(cluster.node(3)) == StoreKind::Memberlist);
-}
-
-#[test]
 fn guided_migration_is_rejected_when_disabled() {
     let cluster = Cluster::new(1);
     let refused = cluster.run(cluster.node(0).guide_strict(order(Stage::Dual))).unwrap_err().to_string();
     assert!(refused.contains("migration.enabled"), "{refused}");
     assert!(cluster.run(cluster.node(0).guide_status()).is_none());
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[expect(deprecated, reason = "orders the seal without waiting for the flip")]
+    fn sealed_and_clean_stages_are_reported_with_next_steps_on_every_node() {
+        let cluster = guided::fleet(NODES, 2);
+        assert!(cluster.nodes().all(|node| node.guided_move().is_none() && node.stage() == Some(Stage::Wired)));
+        cluster.run(cluster.node(0).guide_strict(order(Stage::Shadow))).unwrap();
+        wait_for(&cluster, 0, Stage::Shadow);
+        // The stage must come from the guided decision. The store configuration alone would give `dual`.
+        assert!(cluster.nodes().all(|node| node.stage() == Some(Stage::Shadow) && !node.guided_move().unwrap().over));
+        for (stage, left) in [(Stage::Sealed, "annulus migrate finish"), (Stage::Clean, "kv.store: memberlist")] {
+            cluster.run(cluster.node(0).guide(order(stage))).unwrap();
+            wait_for(&cluster, 0, stage);
+            let since = cluster.node(0).guided_move().unwrap().since_unix_ms;
+            cluster.advance(120 * SECOND);
+            for node in cluster.nodes() {
+                let over = node.guided_move().unwrap();
+                assert_eq!(
+                    (node.stage(), over.stage, over.over, over.since_unix_ms),
+                    (Some(stage), stage, true, since)
+                );
+                assert!(over.next_steps[0].contains(left), "{over:?}");
+                // At these stages the old store is expected to go stale. A rollback is impossible, but no problem is
+                // reported.
+                assert_eq!(node.migration().unwrap().rollback, Rollback::Impossible);
+                let blamed = ["mirror_behind", "fleet_on_other_store", "only_in_other_store", "primary_refuses_writes"];
+                assert!(
+                    node.problems().iter().all(|problem| !blamed.contains(&&*problem.code)),
+                    "{:?}",
+                    node.problems()
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn another_node_resumes_the_migration_without_data_loss_when_the_leader_dies() {
+        for seed in 0..6 {
+            let mut cluster = guided::fleet(NODES, seed);
+            let write = async |node: &Node, number: u64| {
+                let flags = node.kv::<annulus::kv::LwwMap<serde_json::Value>>(JSON_PREFIX);
+                let set = |flags: &mut annulus::kv::LwwMap<serde_json::Value>| {
+                    flags.insert(Now::read(), number.to_string(), number.into());
+                    Ok::<_, std::convert::Infallible>(())
+                };
+                flags.update("flags", set).await.unwrap();
+            };
+            cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
+            // Kill the node at a point that depends on the seed.
+            for number in 0..=seed * 3 {
+                cluster.run(write(cluster.node(1), number));
+                cluster.advance(SECOND);
+            }
+            cluster.kill(0);
+            cluster.advance(5 * SECOND);
+            cluster.run(cluster.node(2).guide_strict(order(Stage::Flipped))).unwrap();
+            cluster.advance(seed as u32 * SECOND);
+            cluster.restart(0);
+            wait_for(&cluster, 2, Stage::Flipped);
+            cluster.until("all read gossip", || cluster.nodes().all(|node| primary(node) == StoreKind::Memberlist));
+            for node in cluster.nodes() {
+                let flags = node.kv::<annulus::kv::LwwMap<serde_json::Value>>(JSON_PREFIX);
+                let found = cluster.run(flags.get("flags")).unwrap().unwrap();
+                assert_eq!(found.iter().count() as u64, seed * 3 + 1, "seed {seed}, {}", node.id());
+            }
+        }
+    }
+
+    #[test]
+    fn partitioned_leader_waits_for_a_majority_and_reports_it() {
+        let cluster = guided::fleet(NODES, 3);
+        cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
+        wait_for(&cluster, 0, Stage::Flipped);
+        cluster.cut(&[0], &[1, 2, 3]);
+        let sees = || cluster.node(0).members().list.iter().filter(|member| member.is_live()).count();
+        cluster.until("node-0 sees nobody else", || sees() == 1);
+        // node-0 is cut off from gossip, but can still write its decisions to the shared store.
+        cluster.run(cluster.node(0).guide_strict(order(Stage::Wired))).unwrap();
+        // Wait until node-0 has dropped the other nodes from its member list.
+        cluster.advance(60 * SECOND);
+        let status = cluster.run(cluster.node(0).guide_status()).unwrap();
+        assert!(status.leads && status.waits[0].starts_with("majority: this node sees 1 of 4 nodes"), "{status:#?}");
+        assert_eq!((status.fleet.nodes.len(), status.fleet.gone.len()), (1, 3), "{status:#?}");
+        let stores = cluster.nodes().map(primary).collect::<Vec<_>>();
+        assert_eq!(stores, [StoreKind::Memberlist; NODES], "no node rolled back");
+        cluster.heal();
+        wait_for(&cluster, 0, Stage::Wired);
+    }
+
+    #[test]
+    fn isolated_node_restores_its_stage_from_disk_and_reports_a_corrupt_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let memory = Memory::default();
+        let disks = folder.path().to_owned();
+        let shared = memory.clone();
+        let builder = Cluster::builder(NODES).configure(move |number, config| {
+            guided::configure(config);
+            config.node.data_dir = disks.join(number.to_string()).display().to_string();
+        });
+        let mut cluster = builder.build_with(move |_, builder| builder.memory_store(shared.clone())).start();
+        cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
+        wait_for(&cluster, 0, Stage::Flipped);
+
+        memory.set_available(false);
+        cluster.cut(&[3], &[0, 1, 2]);
+        cluster.kill(3);
+        cluster.restart(3);
+        cluster.advance(60 * SECOND);
+        assert_eq!((cluster.node(3).stage(), primary(cluster.node(3))), (Some(Stage::Flipped), StoreKind::Memberlist));
+
+        // Disable guided migration on node-3. Its static configuration alone would select the old store.
+        let unguided = Config::clone(cluster.node(3).config()).with(|config| {
+            config.migration.enabled = false;
+            // This node uses real sockets.
+            config.memberlist.bind_addr = vec![[127, 0, 0, 1].into()];
+            config.memberlist.bind_port = 0;
+            config.memberlist.join_members.clear();
+        });
+        cluster.kill(3);
+        let refused = cluster.run(async { Node::builder(unguided).start_local() }).unwrap_err().to_string();
+        assert!(refused.contains("is part of a guided migration that is at flipped"), "{refused}");
+
+        std::fs::write(folder.path().join("3/migration.json"), "{").unwrap();
+        cluster.restart(3);
+        assert!(cluster.node(3).problems().iter().any(|problem| problem.code == "migration_forgotten"));
+        cluster.heal();
+        cluster.until("gossip tells it", || primary(cluster.node(3)) == StoreKind::Memberlist);
+    }
 }

@@ -50,118 +50,6 @@ fn held(cluster: &Cluster, node: &str, gate: &str) -> Objection {
 }
 
 #[test]
-fn clock_skew_blocks_the_flip_until_corrected() {
-    let cluster = before_the_flip(guided::fleet(4, 1));
-    cluster.skew(2, -1500);
-    order(&cluster, flip_despite(&[]));
-    assert_eq!(held(&cluster, "node-2", "skew"), Objection::ClockOff { ahead_ms: -1500, limit_ms: 1000 });
-    cluster.skew(2, 400);
-    wait_for(&cluster, 0, Stage::Flipped);
-}
-
-#[test]
-fn the_leader_counts_down_until_the_ring_is_steady_and_rejects_an_early_strict_seal() {
-    let cluster = before_the_flip(guided::fleet_with(2, 1, |config| config.migration.steady_for = 120 * SECOND));
-    let refused = cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Sealed))).unwrap_err();
-    assert!(refused.to_string().contains("still reads the old store"), "{refused}");
-    assert_eq!(cluster.node(0).guide_countdown(), None);
-    order(&cluster, flip_despite(&[]));
-    let [earlier, later] = [(); 2].map(|()| {
-        cluster.advance(10 * SECOND);
-        cluster.run(async { cluster.node(0).guide_countdown() }).unwrap()
-    });
-    assert_eq!(earlier.timeout_ms - later.timeout_ms, 10_000);
-    assert_eq!(earlier.steady_ms.unwrap() - later.steady_ms.unwrap(), 10_000);
-    assert_eq!(cluster.node(1).guide_countdown(), None);
-    cluster.advance(Duration::from_millis(later.steady_ms.unwrap()) + 10 * SECOND);
-    assert!(cluster.nodes().all(|node| node.stage() == Some(Stage::Flipped)));
-}
-
-#[test]
-fn unready_node_blocks_the_flip() {
-    let cluster = before_the_flip(guided::fleet(4, 8));
-    // Another process has held the same id for longer and writes the same entry.
-    let rival = || {
-        let timestamp = (BEGIN + cluster.elapsed().as_secs() + 1) as i64;
-        let write = move |stored: Option<&Value>| {
-            let mut ring = stored.unwrap().downcast_ref::<Desc>().unwrap().clone();
-            let own = ring.instances["node-2"].clone();
-            let theirs = Instance { addr: "10.9.9.9:80".into(), registered_timestamp: 1, timestamp, ..own };
-            ring.instances.insert("node-2".into(), theirs);
-            CasAction::Write(Value::new(ring))
-        };
-        cluster.run(cluster.node(0).store().cas(RING_KEY, Box::new(write))).unwrap();
-        cluster.advance(5 * SECOND);
-        cluster.node(2).problems().iter().any(|problem| problem.code == "id_taken")
-    };
-    cluster.until("node-2 knows of it", rival);
-    order(&cluster, flip_despite(&[]));
-    cluster.until("the fleet waits for node-2", || {
-        let waits = rival().then(|| cluster.run(cluster.node(0).guide_status()).unwrap().waits);
-        waits.into_iter().flatten().any(|wait| wait.starts_with("node-2: ") && wait.contains("ready: "))
-    });
-    assert!(cluster.nodes().all(|node| node.migration().unwrap().primary == StoreKind::InMemory));
-    wait_for(&cluster, 0, Stage::Flipped);
-}
-
-#[test]
-fn ring_size_change_blocks_the_flip_until_the_ring_is_steady() {
-    let mut cluster = before_the_flip(guided::fleet_with(4, 2, |config| config.migration.steady_for = 120 * SECOND));
-    cluster.advance(120 * SECOND);
-    cluster.leave(3);
-    let says_so =
-        |status: GuideStatus| status.fleet.nodes["node-1"].iter().any(|ack| ack.closed.contains_key("steady"));
-    cluster.until("a dry run would show it", || cluster.run(cluster.node(0).guide_status()).is_some_and(says_so));
-    order(&cluster, flip_despite(&[]));
-    assert!(matches!(held(&cluster, "node-1", "steady"), Objection::RingChanges { limit_ms: 120_000, .. }));
-    wait_for(&cluster, 0, Stage::Flipped);
-}
-
-#[test]
-fn node_partitioned_from_gossip_blocks_the_flip_until_it_reconnects() {
-    let cluster = before_the_flip(guided::fleet(4, 3));
-    cluster.cut(&[3], &[0, 1, 2]);
-    order(&cluster, flip_despite(&["members", "parity", "heartbeats", "mirroring"]));
-    let objection = held(&cluster, "node-1", "islands");
-    assert!(matches!(&objection, Objection::Islands { instances: 1, such_as, .. } if such_as == "node-3"));
-    cluster.heal();
-    wait_for(&cluster, 0, Stage::Flipped);
-}
-
-#[test]
-fn beacons_run_automatically_during_migration_and_slow_ones_block_the_flip() {
-    let cluster = before_the_flip(guided::fleet(4, 4));
-    // With its clock 6 s ahead, node-1 measures every beacon as arriving 6 s late.
-    cluster.skew(1, 6000);
-    cluster.advance(30 * SECOND);
-    order(&cluster, flip_despite(&["skew"]));
-    assert!(matches!(
-        held(&cluster, "node-1", "propagation"),
-        Objection::SlowBeacons { worst_ms: 6000.., limit_ms: 5000 }
-    ));
-    cluster.skew(1, 0);
-    wait_for(&cluster, 0, Stage::Flipped);
-}
-
-#[test]
-fn canary_that_sees_unhealthy_instances_triggers_a_lasting_rollback() {
-    let mut cluster = before_the_flip(guided::fleet(5, 5));
-    let canary = BTreeSet::from(["node-1".to_owned()]);
-    order(&cluster, GuideOrder { canary, soak_ms: Some(300_000), ..flip_despite(&["members"]) });
-    let reads = |cluster: &Cluster| cluster.node(1).migration().unwrap().primary;
-    cluster.until("the canary reads gossip", || reads(&cluster) == StoreKind::Memberlist);
-    cluster.kill(3);
-    cluster.kill(4);
-    wait_for(&cluster, 0, Stage::Shadow);
-    let log = format!("{:?}", cluster.node(0).guide_log().unwrap());
-    assert!(log.contains("node-1: health: 2 instances"), "{log}");
-    cluster.restart(3);
-    cluster.restart(4);
-    cluster.advance(60 * SECOND);
-    assert_eq!(reads(&cluster), StoreKind::InMemory);
-}
-
-#[test]
 fn nodes_report_seal_blockers_after_the_flip() {
     let cluster = before_the_flip(guided::fleet(4, 6));
     order(&cluster, flip_despite(&[]));
@@ -178,38 +66,155 @@ fn nodes_report_seal_blockers_after_the_flip() {
     cluster.until("both ways are open again", || objects() == (false, false));
 }
 
-#[test]
-fn write_only_in_the_old_store_blocks_the_seal_until_restored_or_overridden() {
-    for restores in [true, false] {
-        let mut cluster = before_the_flip(guided::fleet(4, 7));
-        order(&cluster, flip_despite(&[]));
-        wait_for(&cluster, 0, Stage::Flipped);
-        let kv = |cluster: &Cluster, node| cluster.node(node).kv::<LwwMap<serde_json::Value>>(JSON_PREFIX);
-        let write = |entry: &'static str| {
-            let insert = |map: Option<LwwMap<serde_json::Value>>| {
-                let mut map = map.unwrap_or_default();
-                map.insert(Now { unix: Duration::from_secs(BEGIN), ..Now::read() }, entry, true.into());
-                Ok(Some(map))
-            };
-            cluster.run(kv(&cluster, 3).cas("flags", insert)).unwrap();
-            cluster.advance(SECOND);
-        };
-        write("heard");
-        cluster.cut(&[3], &[0, 1, 2]);
-        write("unheard");
-        cluster.kill(3);
-        cluster.heal();
-        cluster.restart(3);
+mod slow {
+    use super::*;
 
-        order(&cluster, GuideOrder::to(Stage::Sealed));
-        let reason = || cluster.run(cluster.node(0).guide_status()).unwrap().epoch.unwrap().reason;
-        cluster.until("the seal is given up", || reason().contains("leftovers") && reason().contains("flags"));
+    #[test]
+    fn clock_skew_blocks_the_flip_until_corrected() {
+        let cluster = before_the_flip(guided::fleet(4, 1));
+        cluster.skew(2, -1500);
+        order(&cluster, flip_despite(&[]));
+        assert_eq!(held(&cluster, "node-2", "skew"), Objection::ClockOff { ahead_ms: -1500, limit_ms: 1000 });
+        cluster.skew(2, 400);
         wait_for(&cluster, 0, Stage::Flipped);
-        assert!(!restores || cluster.run(cluster.node(0).restore()));
-        let despite = flip_despite(if restores { &[] } else { &["leftovers"] });
-        order(&cluster, GuideOrder { goal: Stage::Sealed, ..despite });
-        wait_for(&cluster, 0, Stage::Sealed);
-        let flags = cluster.run(kv(&cluster, 1).get("flags")).unwrap().unwrap();
-        assert_eq!(flags.get("unheard").is_some(), restores);
+    }
+
+    #[test]
+    fn the_leader_counts_down_until_the_ring_is_steady_and_rejects_an_early_strict_seal() {
+        let cluster = before_the_flip(guided::fleet_with(2, 1, |config| config.migration.steady_for = 120 * SECOND));
+        let refused = cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Sealed))).unwrap_err();
+        assert!(refused.to_string().contains("still reads the old store"), "{refused}");
+        assert_eq!(cluster.node(0).guide_countdown(), None);
+        order(&cluster, flip_despite(&[]));
+        let [earlier, later] = [(); 2].map(|()| {
+            cluster.advance(10 * SECOND);
+            cluster.run(async { cluster.node(0).guide_countdown() }).unwrap()
+        });
+        assert_eq!(earlier.timeout_ms - later.timeout_ms, 10_000);
+        assert_eq!(earlier.steady_ms.unwrap() - later.steady_ms.unwrap(), 10_000);
+        assert_eq!(cluster.node(1).guide_countdown(), None);
+        cluster.advance(Duration::from_millis(later.steady_ms.unwrap()) + 10 * SECOND);
+        assert!(cluster.nodes().all(|node| node.stage() == Some(Stage::Flipped)));
+    }
+
+    #[test]
+    fn unready_node_blocks_the_flip() {
+        let cluster = before_the_flip(guided::fleet(4, 8));
+        // Another process has held the same id for longer and writes the same entry.
+        let rival = || {
+            let timestamp = (BEGIN + cluster.elapsed().as_secs() + 1) as i64;
+            let write = move |stored: Option<&Value>| {
+                let mut ring = stored.unwrap().downcast_ref::<Desc>().unwrap().clone();
+                let own = ring.instances["node-2"].clone();
+                let theirs = Instance { addr: "10.9.9.9:80".into(), registered_timestamp: 1, timestamp, ..own };
+                ring.instances.insert("node-2".into(), theirs);
+                CasAction::Write(Value::new(ring))
+            };
+            cluster.run(cluster.node(0).store().cas(RING_KEY, Box::new(write))).unwrap();
+            cluster.advance(5 * SECOND);
+            cluster.node(2).problems().iter().any(|problem| problem.code == "id_taken")
+        };
+        cluster.until("node-2 knows of it", rival);
+        order(&cluster, flip_despite(&[]));
+        cluster.until("the fleet waits for node-2", || {
+            let waits = rival().then(|| cluster.run(cluster.node(0).guide_status()).unwrap().waits);
+            waits.into_iter().flatten().any(|wait| wait.starts_with("node-2: ") && wait.contains("ready: "))
+        });
+        assert!(cluster.nodes().all(|node| node.migration().unwrap().primary == StoreKind::InMemory));
+        wait_for(&cluster, 0, Stage::Flipped);
+    }
+
+    #[test]
+    fn ring_size_change_blocks_the_flip_until_the_ring_is_steady() {
+        let mut cluster =
+            before_the_flip(guided::fleet_with(4, 2, |config| config.migration.steady_for = 120 * SECOND));
+        cluster.advance(120 * SECOND);
+        cluster.leave(3);
+        let says_so =
+            |status: GuideStatus| status.fleet.nodes["node-1"].iter().any(|ack| ack.closed.contains_key("steady"));
+        cluster.until("a dry run would show it", || cluster.run(cluster.node(0).guide_status()).is_some_and(says_so));
+        order(&cluster, flip_despite(&[]));
+        assert!(matches!(held(&cluster, "node-1", "steady"), Objection::RingChanges { limit_ms: 120_000, .. }));
+        wait_for(&cluster, 0, Stage::Flipped);
+    }
+
+    #[test]
+    fn node_partitioned_from_gossip_blocks_the_flip_until_it_reconnects() {
+        let cluster = before_the_flip(guided::fleet(4, 3));
+        cluster.cut(&[3], &[0, 1, 2]);
+        order(&cluster, flip_despite(&["members", "parity", "heartbeats", "mirroring"]));
+        let objection = held(&cluster, "node-1", "islands");
+        assert!(matches!(&objection, Objection::Islands { instances: 1, such_as, .. } if such_as == "node-3"));
+        cluster.heal();
+        wait_for(&cluster, 0, Stage::Flipped);
+    }
+
+    #[test]
+    fn beacons_run_automatically_during_migration_and_slow_ones_block_the_flip() {
+        let cluster = before_the_flip(guided::fleet(4, 4));
+        // With its clock 6 s ahead, node-1 measures every beacon as arriving 6 s late.
+        cluster.skew(1, 6000);
+        cluster.advance(30 * SECOND);
+        order(&cluster, flip_despite(&["skew"]));
+        assert!(matches!(
+            held(&cluster, "node-1", "propagation"),
+            Objection::SlowBeacons { worst_ms: 6000.., limit_ms: 5000 }
+        ));
+        cluster.skew(1, 0);
+        wait_for(&cluster, 0, Stage::Flipped);
+    }
+
+    #[test]
+    fn canary_that_sees_unhealthy_instances_triggers_a_lasting_rollback() {
+        let mut cluster = before_the_flip(guided::fleet(5, 5));
+        let canary = BTreeSet::from(["node-1".to_owned()]);
+        order(&cluster, GuideOrder { canary, soak_ms: Some(300_000), ..flip_despite(&["members"]) });
+        let reads = |cluster: &Cluster| cluster.node(1).migration().unwrap().primary;
+        cluster.until("the canary reads gossip", || reads(&cluster) == StoreKind::Memberlist);
+        cluster.kill(3);
+        cluster.kill(4);
+        wait_for(&cluster, 0, Stage::Shadow);
+        let log = format!("{:?}", cluster.node(0).guide_log().unwrap());
+        assert!(log.contains("node-1: health: 2 instances"), "{log}");
+        cluster.restart(3);
+        cluster.restart(4);
+        cluster.advance(60 * SECOND);
+        assert_eq!(reads(&cluster), StoreKind::InMemory);
+    }
+
+    #[test]
+    fn write_only_in_the_old_store_blocks_the_seal_until_restored_or_overridden() {
+        for restores in [true, false] {
+            let mut cluster = before_the_flip(guided::fleet(4, 7));
+            order(&cluster, flip_despite(&[]));
+            wait_for(&cluster, 0, Stage::Flipped);
+            let kv = |cluster: &Cluster, node| cluster.node(node).kv::<LwwMap<serde_json::Value>>(JSON_PREFIX);
+            let write = |entry: &'static str| {
+                let insert = |map: Option<LwwMap<serde_json::Value>>| {
+                    let mut map = map.unwrap_or_default();
+                    map.insert(Now { unix: Duration::from_secs(BEGIN), ..Now::read() }, entry, true.into());
+                    Ok(Some(map))
+                };
+                cluster.run(kv(&cluster, 3).cas("flags", insert)).unwrap();
+                cluster.advance(SECOND);
+            };
+            write("heard");
+            cluster.cut(&[3], &[0, 1, 2]);
+            write("unheard");
+            cluster.kill(3);
+            cluster.heal();
+            cluster.restart(3);
+
+            order(&cluster, GuideOrder::to(Stage::Sealed));
+            let reason = || cluster.run(cluster.node(0).guide_status()).unwrap().epoch.unwrap().reason;
+            cluster.until("the seal is given up", || reason().contains("leftovers") && reason().contains("flags"));
+            wait_for(&cluster, 0, Stage::Flipped);
+            assert!(!restores || cluster.run(cluster.node(0).restore()));
+            let despite = flip_despite(if restores { &[] } else { &["leftovers"] });
+            order(&cluster, GuideOrder { goal: Stage::Sealed, ..despite });
+            wait_for(&cluster, 0, Stage::Sealed);
+            let flags = cluster.run(kv(&cluster, 1).get("flags")).unwrap().unwrap();
+            assert_eq!(flags.get("unheard").is_some(), restores);
+        }
     }
 }

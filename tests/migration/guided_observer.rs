@@ -68,72 +68,6 @@ fn assert_passive(cluster: &Cluster) {
 }
 
 #[test]
-fn an_observer_follows_a_guided_migration_and_takes_no_part_in_it() {
-    let mut cluster = fleet(|_| {});
-    cluster.run(write(cluster.node(1))).unwrap();
-    let refused = cluster.run(cluster.node(OBSERVER).guide_strict(GuideOrder::to(Stage::Dual))).unwrap_err();
-    assert!(refused.to_string().contains("node.observer"), "{refused}");
-
-    migrate(&cluster, Stage::Shadow);
-    let own = cluster.node(OBSERVER).preflight().unwrap();
-    assert!(own.safe, "{own:#?}");
-    assert_eq!(own.members, ["node-1", "node-2", "node-3"]);
-    assert_passive(&cluster);
-
-    migrate(&cluster, Stage::Flipped);
-    assert_eq!(cluster.node(OBSERVER).primary_store(), StoreKind::Memberlist);
-    assert_passive(&cluster);
-    // With gossip as its primary and mirroring on, any other node would check whether it must restore.
-    cluster.kill(OBSERVER);
-    cluster.restart(OBSERVER);
-    cluster.advance(MINUTE);
-
-    migrate(&cluster, Stage::Clean);
-    assert_eq!(cluster.node(OBSERVER).stage(), Some(Stage::Clean));
-    assert_passive(&cluster);
-    for node in cluster.nodes() {
-        let fleet = cluster.run(node.guide_status()).unwrap().fleet;
-        assert!(fleet.nodes.keys().eq(["node-1", "node-2", "node-3"]), "{fleet:?}");
-        assert!(fleet.others.is_empty() && fleet.gone.is_empty(), "{fleet:?}");
-        let acknowledgements = cluster.run(node.store().list("collectors/annulus-migration/answers/")).unwrap();
-        assert_eq!(acknowledgements.len(), 3, "{acknowledgements:?}");
-    }
-    assert!(cluster.leave(OBSERVER).is_empty());
-}
-
-#[test]
-fn a_misconfigured_or_dead_observer_does_not_block_the_fleet() {
-    let mut cluster = fleet(|config| config.migration.enabled = false);
-    migrate(&cluster, Stage::Shadow);
-    let preflights: Vec<_> = cluster.nodes().map(|node| node.preflight().unwrap()).collect();
-    assert!(!Preflight::verdict(&[&preflights[OBSERVER]], &["others"]).is_safe());
-    for nodes in [&preflights[..], &preflights[1..]] {
-        let verdict = Preflight::verdict(&nodes.iter().collect::<Vec<_>>(), &[]);
-        assert!(verdict.is_safe(), "{verdict:?}");
-    }
-    cluster.kill(OBSERVER);
-    migrate(&cluster, Stage::Flipped);
-}
-
-#[test]
-fn an_observer_reports_what_the_fleet_has_not_mirrored_and_copies_nothing() {
-    let cluster = fleet(|config| {
-        config.migration.enabled = false;
-        config.kv.multi.mirror_enabled = true;
-    });
-    cluster.run(write(cluster.node(1))).unwrap();
-    cluster.advance(3 * MINUTE);
-    let gates = cluster.node(OBSERVER).preflight().unwrap().gates;
-    let objection = |name: &str| gates.iter().find(|gate| gate.name == name).unwrap().objection.clone();
-    // The observer does not watch the JSON key, but counts it.
-    assert!(matches!(objection("parity"), Some(Objection::Missing { keys: 2, .. })), "{gates:#?}");
-    assert!(matches!(objection("heartbeats"), Some(Objection::HeartbeatsStalled { instances: 3, .. })), "{gates:#?}");
-    assert!(matches!(objection("mirroring"), Some(Objection::NotMirroring { instances: 3, .. })), "{gates:#?}");
-    assert!(!cluster.run(cluster.node(OBSERVER).restore()));
-    assert_passive(&cluster);
-}
-
-#[test]
 fn an_observer_of_an_empty_ring_does_not_report_a_safe_flip() {
     let builder = Cluster::builder(1).configure(|_, config| {
         guided::configure(config);
@@ -190,5 +124,78 @@ fn an_observer_that_would_join_a_ring_is_rejected() {
     let error = builder.with(|config| config.node.observer = true).build().unwrap_err().to_string();
     for part in ["node.observer", "rings[0].join", "partition_rings[0].join", "partition_rings[0].partitions"] {
         assert!(error.contains(part), "{part}: {error}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn an_observer_follows_a_guided_migration_and_takes_no_part_in_it() {
+        let mut cluster = fleet(|_| {});
+        cluster.run(write(cluster.node(1))).unwrap();
+        let refused = cluster.run(cluster.node(OBSERVER).guide_strict(GuideOrder::to(Stage::Dual))).unwrap_err();
+        assert!(refused.to_string().contains("node.observer"), "{refused}");
+
+        migrate(&cluster, Stage::Shadow);
+        let own = cluster.node(OBSERVER).preflight().unwrap();
+        assert!(own.safe, "{own:#?}");
+        assert_eq!(own.members, ["node-1", "node-2", "node-3"]);
+        assert_passive(&cluster);
+
+        migrate(&cluster, Stage::Flipped);
+        assert_eq!(cluster.node(OBSERVER).primary_store(), StoreKind::Memberlist);
+        assert_passive(&cluster);
+        // With gossip as its primary and mirroring on, any other node would check whether it must restore.
+        cluster.kill(OBSERVER);
+        cluster.restart(OBSERVER);
+        cluster.advance(MINUTE);
+
+        migrate(&cluster, Stage::Clean);
+        assert_eq!(cluster.node(OBSERVER).stage(), Some(Stage::Clean));
+        assert_passive(&cluster);
+        for node in cluster.nodes() {
+            let fleet = cluster.run(node.guide_status()).unwrap().fleet;
+            assert!(fleet.nodes.keys().eq(["node-1", "node-2", "node-3"]), "{fleet:?}");
+            assert!(fleet.others.is_empty() && fleet.gone.is_empty(), "{fleet:?}");
+            let acknowledgements = cluster.run(node.store().list("collectors/annulus-migration/answers/")).unwrap();
+            assert_eq!(acknowledgements.len(), 3, "{acknowledgements:?}");
+        }
+        assert!(cluster.leave(OBSERVER).is_empty());
+    }
+
+    #[test]
+    fn a_misconfigured_or_dead_observer_does_not_block_the_fleet() {
+        let mut cluster = fleet(|config| config.migration.enabled = false);
+        migrate(&cluster, Stage::Shadow);
+        let preflights: Vec<_> = cluster.nodes().map(|node| node.preflight().unwrap()).collect();
+        assert!(!Preflight::verdict(&[&preflights[OBSERVER]], &["others"]).is_safe());
+        for nodes in [&preflights[..], &preflights[1..]] {
+            let verdict = Preflight::verdict(&nodes.iter().collect::<Vec<_>>(), &[]);
+            assert!(verdict.is_safe(), "{verdict:?}");
+        }
+        cluster.kill(OBSERVER);
+        migrate(&cluster, Stage::Flipped);
+    }
+
+    #[test]
+    fn an_observer_reports_what_the_fleet_has_not_mirrored_and_copies_nothing() {
+        let cluster = fleet(|config| {
+            config.migration.enabled = false;
+            config.kv.multi.mirror_enabled = true;
+        });
+        cluster.run(write(cluster.node(1))).unwrap();
+        cluster.advance(3 * MINUTE);
+        let gates = cluster.node(OBSERVER).preflight().unwrap().gates;
+        let objection = |name: &str| gates.iter().find(|gate| gate.name == name).unwrap().objection.clone();
+        // The observer does not watch the JSON key, but counts it.
+        assert!(matches!(objection("parity"), Some(Objection::Missing { keys: 2, .. })), "{gates:#?}");
+        assert!(
+            matches!(objection("heartbeats"), Some(Objection::HeartbeatsStalled { instances: 3, .. })),
+            "{gates:#?}"
+        );
+        assert!(matches!(objection("mirroring"), Some(Objection::NotMirroring { instances: 3, .. })), "{gates:#?}");
+        assert!(!cluster.run(cluster.node(OBSERVER).restore()));
+        assert_passive(&cluster);
     }
 }

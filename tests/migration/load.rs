@@ -76,19 +76,6 @@ impl Fleet {
 }
 
 #[test]
-fn nodes_read_in_bulk_and_share_the_writes() {
-    let fleet = Fleet::start(3, 2000, "new", |_| {});
-    fleet.mirror();
-    fleet.wait_until_safe();
-
-    assert_eq!(fleet.copied(), 2000);
-    let reads = fleet.old.state().requests.len();
-    assert!(reads < 1000, "{reads} requests to the old store");
-    let writes = fleet.new.state().requests.len();
-    assert!(writes < 4 * 2000, "{writes} requests to the new store");
-}
-
-#[test]
 fn background_requests_stay_within_the_rate() {
     let fleet = Fleet::start(1, 400, "new", |config| config.kv.multi.request_rate = 20);
     fleet.mirror();
@@ -100,28 +87,6 @@ fn background_requests_stay_within_the_rate() {
         |start: tokio::time::Instant| requests.iter().filter(|at| (start..start + 10 * SECOND).contains(*at)).count();
     let busiest = requests.iter().copied().map(within_ten_seconds).max().unwrap();
     assert!((120..=220).contains(&busiest), "{busiest} requests in ten seconds");
-}
-
-#[test]
-fn a_comparison_resumes_after_rejections_and_an_outage() {
-    let fleet = Fleet::start(1, 1000, "memberlist", |_| {});
-    fleet.old.state().rejects_every = Some(5);
-    fleet.mirror();
-    fleet.wait_until_safe();
-    assert!(fleet.cluster.run(fleet.cluster.node(0).parity()).unwrap().unwrap().equal);
-
-    fleet.old.state().keys_read = 0;
-    fleet.old.state().time_per_key = Duration::from_millis(10);
-    fleet.cluster.until("the next comparison is half done", || fleet.old.state().keys_read >= 500);
-    fleet.old.state().rejects_every = Some(1);
-    fleet.old.state().requests.clear();
-    fleet.cluster.advance(120 * SECOND);
-    assert!(fleet.reason("parity").contains("429"), "{}", fleet.reason("parity"));
-    assert!(fleet.old.state().requests.len() < 25, "the node backs off");
-
-    fleet.old.state().rejects_every = None;
-    fleet.wait_until_safe();
-    assert_eq!(fleet.old.state().keys_read, 1000);
 }
 
 #[test]
@@ -177,40 +142,79 @@ fn a_key_that_is_deleted_during_its_copy_does_not_return() {
     assert_eq!(fleet.copied(), 9);
 }
 
-#[test]
-fn an_idle_fleet_shares_its_visits_to_the_record() {
-    let fleet = Fleet::start(10, 10, "memberlist", |_| {});
-    fleet.mirror();
-    fleet.wait_until_safe();
-    fleet.cluster.advance(30 * SECOND);
+mod slow {
+    use super::*;
 
-    fleet.old.state().record_requests = 0;
-    fleet.cluster.advance(60 * SECOND);
-    let requests = fleet.old.state().record_requests;
-    assert!((12..180).contains(&requests), "{requests} requests in a minute");
-}
+    #[test]
+    fn nodes_read_in_bulk_and_share_the_writes() {
+        let fleet = Fleet::start(3, 2000, "new", |_| {});
+        fleet.mirror();
+        fleet.wait_until_safe();
 
-#[test]
-fn each_node_compares_the_stores_once_for_a_restart_and_once_for_a_flip() {
-    const NODES: usize = 4;
-    const KEYS: usize = 700;
-    let mut fleet = Fleet::start(NODES, KEYS, "memberlist", |_| {});
-    fleet.mirror();
-    fleet.wait_until_safe();
+        assert_eq!(fleet.copied(), 2000);
+        let reads = fleet.old.state().requests.len();
+        assert!(reads < 1000, "{reads} requests to the old store");
+        let writes = fleet.new.state().requests.len();
+        assert!(writes < 4 * 2000, "{writes} requests to the new store");
+    }
 
-    fleet.old.state().keys_read = 0;
-    fleet.cluster.leave(2);
-    fleet.cluster.advance(2 * SECOND);
-    assert!(!fleet.cluster.node(0).preflight().unwrap().safe, "the last comparison is outdated");
-    fleet.cluster.restart(2);
-    fleet.cluster.advance(35 * SECOND);
-    fleet.wait_until_safe();
-    let keys_read = std::mem::take(&mut fleet.old.state().keys_read);
-    assert_eq!(keys_read / KEYS, NODES + 1, "one backfill, and one comparison on each node");
+    #[test]
+    fn a_comparison_resumes_after_rejections_and_an_outage() {
+        let fleet = Fleet::start(1, 1000, "memberlist", |_| {});
+        fleet.old.state().rejects_every = Some(5);
+        fleet.mirror();
+        fleet.wait_until_safe();
+        assert!(fleet.cluster.run(fleet.cluster.node(0).parity()).unwrap().unwrap().equal);
 
-    fleet.runtime.write("multi_kv_config: { mirror_enabled: true, primary: memberlist }");
-    fleet.cluster.advance(35 * SECOND);
-    fleet.wait_until_safe();
-    let keys_read = fleet.old.state().keys_read;
-    assert_eq!(keys_read / KEYS, 2 * NODES, "one backfill and one comparison on each node");
+        fleet.old.state().keys_read = 0;
+        fleet.old.state().time_per_key = Duration::from_millis(10);
+        fleet.cluster.until("the next comparison is half done", || fleet.old.state().keys_read >= 500);
+        fleet.old.state().rejects_every = Some(1);
+        fleet.old.state().requests.clear();
+        fleet.cluster.advance(120 * SECOND);
+        assert!(fleet.reason("parity").contains("429"), "{}", fleet.reason("parity"));
+        assert!(fleet.old.state().requests.len() < 25, "the node backs off");
+
+        fleet.old.state().rejects_every = None;
+        fleet.wait_until_safe();
+        assert_eq!(fleet.old.state().keys_read, 1000);
+    }
+
+    #[test]
+    fn an_idle_fleet_shares_its_visits_to_the_record() {
+        let fleet = Fleet::start(10, 10, "memberlist", |_| {});
+        fleet.mirror();
+        fleet.wait_until_safe();
+        fleet.cluster.advance(30 * SECOND);
+
+        fleet.old.state().record_requests = 0;
+        fleet.cluster.advance(60 * SECOND);
+        let requests = fleet.old.state().record_requests;
+        assert!((12..180).contains(&requests), "{requests} requests in a minute");
+    }
+
+    #[test]
+    fn each_node_compares_the_stores_once_for_a_restart_and_once_for_a_flip() {
+        const NODES: usize = 4;
+        const KEYS: usize = 700;
+        let mut fleet = Fleet::start(NODES, KEYS, "memberlist", |_| {});
+        fleet.mirror();
+        fleet.wait_until_safe();
+
+        fleet.old.state().keys_read = 0;
+        fleet.cluster.leave(2);
+        fleet.cluster.advance(2 * SECOND);
+        assert!(!fleet.cluster.node(0).preflight().unwrap().safe, "the last comparison is outdated");
+        fleet.cluster.restart(2);
+        fleet.cluster.advance(35 * SECOND);
+        fleet.wait_until_safe();
+        let keys_read = std::mem::take(&mut fleet.old.state().keys_read);
+        assert_eq!(keys_read / KEYS, NODES + 1, "one backfill, and one comparison on each node");
+
+        fleet.runtime.write("multi_kv_config: { mirror_enabled: true, primary: memberlist }");
+        fleet.cluster.advance(35 * SECOND);
+        fleet.wait_until_safe();
+        let keys_read = fleet.old.state().keys_read;
+        assert_eq!(keys_read / KEYS, 2 * NODES, "one backfill and one comparison on each node");
+    }
 }

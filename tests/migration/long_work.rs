@@ -127,16 +127,6 @@ impl Fleet {
 }
 
 #[test]
-fn the_parity_route_outlasts_twenty_minutes_and_names_every_key() {
-    let Fleet { cluster, old, .. } = Fleet::start(1, |_| {});
-    *old.latency.lock() = SLOW;
-
-    let report = get(&cluster, "/api/v1/migration/parity?all_keys=true", "application/json");
-    assert!(cluster.elapsed() >= TWENTY_MINUTES, "{:?}", cluster.elapsed());
-    assert_eq!(report.matches("\"map/").count(), KEYS);
-}
-
-#[test]
 #[ignore = "takes minutes; run by scripts/soak slow"]
 fn a_guided_flip_waits_for_slow_work_and_takes_about_the_expected_time() {
     let fleet = Fleet::start(2, |_| {});
@@ -152,37 +142,6 @@ fn a_guided_flip_waits_for_slow_work_and_takes_about_the_expected_time() {
     let expected = Duration::from_millis(inventory.copy_ms + 4 * inventory.compare_ms);
     println!("SOAK slow: the flip took {took:.0?}, and the plan expected {expected:.0?}");
     assert!((0.7..1.3).contains(&took.div_duration_f64(expected)), "took {took:?}, expected {expected:?}");
-}
-
-#[test]
-fn the_final_comparison_shows_progress_and_gives_way_to_another_order() {
-    let fleet = Fleet::start(1, |_| {});
-    fleet.order(GuideOrder::to(Stage::Shadow));
-    wait_for(&fleet.cluster, 0, Stage::Shadow);
-    fleet.cluster.until("the flip is safe", || fleet.cluster.node(0).preflight().unwrap().safe);
-
-    *fleet.old.latency.lock() = SLOW;
-    fleet.order(GuideOrder::to(Stage::Flipped));
-    fleet.until_blocked_by("a final comparison of both stores: 0 of ", 60 * SECOND);
-    fleet.until_blocked_by("a final comparison of both stores: 1", 60 * SECOND);
-    assert!(get(&fleet.cluster, "/migration", "text/html").contains("Comparing now"));
-
-    fleet.order(GuideOrder::to(Stage::Wired));
-    assert!(fleet.until_ended_at(Stage::Wired) < 60 * SECOND);
-}
-
-#[test]
-fn a_blocker_names_the_latest_error_and_a_step_without_progress_times_out() {
-    let fleet = Fleet::start(2, |_| {});
-    *fleet.old.latency.lock() = SECOND;
-    fleet.order(GuideOrder::to(Stage::Shadow));
-    fleet.until_blocked_by("is running", 20 * SECOND);
-
-    for error in ["status 503", "status 403"] {
-        *fleet.old.error.lock() = Some(error);
-        fleet.until_blocked_by(error, 15 * SECOND);
-    }
-    assert!(fleet.until_ended_at(Stage::Dual) < 11 * 60 * SECOND);
 }
 
 #[test]
@@ -208,4 +167,49 @@ fn the_inventory_counts_the_data_and_claims_a_fit_only_when_it_is_known() {
     let inventory = measure(&server).unwrap();
     assert_eq!(inventory.fits, None);
     assert!(inventory.copy_ms > 20 * KEYS as u64, "two requests a key, at 100 a second: {inventory:?}");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_parity_route_outlasts_twenty_minutes_and_names_every_key() {
+        let Fleet { cluster, old, .. } = Fleet::start(1, |_| {});
+        *old.latency.lock() = SLOW;
+
+        let report = get(&cluster, "/api/v1/migration/parity?all_keys=true", "application/json");
+        assert!(cluster.elapsed() >= TWENTY_MINUTES, "{:?}", cluster.elapsed());
+        assert_eq!(report.matches("\"map/").count(), KEYS);
+    }
+
+    #[test]
+    fn the_final_comparison_shows_progress_and_gives_way_to_another_order() {
+        let fleet = Fleet::start(1, |_| {});
+        fleet.order(GuideOrder::to(Stage::Shadow));
+        wait_for(&fleet.cluster, 0, Stage::Shadow);
+        fleet.cluster.until("the flip is safe", || fleet.cluster.node(0).preflight().unwrap().safe);
+
+        *fleet.old.latency.lock() = SLOW;
+        fleet.order(GuideOrder::to(Stage::Flipped));
+        fleet.until_blocked_by("a final comparison of both stores: 0 of ", 60 * SECOND);
+        fleet.until_blocked_by("a final comparison of both stores: 1", 60 * SECOND);
+        assert!(get(&fleet.cluster, "/migration", "text/html").contains("Comparing now"));
+
+        fleet.order(GuideOrder::to(Stage::Wired));
+        assert!(fleet.until_ended_at(Stage::Wired) < 60 * SECOND);
+    }
+
+    #[test]
+    fn a_blocker_names_the_latest_error_and_a_step_without_progress_times_out() {
+        let fleet = Fleet::start(2, |_| {});
+        *fleet.old.latency.lock() = SECOND;
+        fleet.order(GuideOrder::to(Stage::Shadow));
+        fleet.until_blocked_by("is running", 20 * SECOND);
+
+        for error in ["status 503", "status 403"] {
+            *fleet.old.error.lock() = Some(error);
+            fleet.until_blocked_by(error, 15 * SECOND);
+        }
+        assert!(fleet.until_ended_at(Stage::Dual) < 11 * 60 * SECOND);
+    }
 }

@@ -81,60 +81,6 @@ const BAD: [Bad; 6] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn invalid_file_is_reported_and_ignored_at_every_step_until_fixed() {
-    let file = RuntimeFile::new("multi_kv_config: {}\n");
-    let fleet = Fleet::start(2, customise(file.path())).await;
-    let workload = Workload::start(&fleet.nodes);
-    for (good, expected) in [
-        ("multi_kv_config: {}\n", (StoreKind::InMemory, false, 0)),
-        (MIRROR, (StoreKind::InMemory, true, 0)),
-        (FLIPPED, (StoreKind::Memberlist, true, 1)),
-        (FLIPPED_BACK, (StoreKind::InMemory, true, 2)),
-        (FLIPPED, (StoreKind::Memberlist, true, 3)),
-    ] {
-        file.write(good);
-        for node in &fleet.nodes {
-            until(&format!("{good} is in force"), async || standing(node) == expected).await;
-        }
-        for bad in &BAD {
-            let seen: Vec<_> = fleet.nodes.iter().map(record).collect();
-            (bad.make)(&file);
-            for (node, seen) in fleet.nodes.iter().zip(&seen) {
-                let view = || node.runtime_config().unwrap();
-                until(&format!("{} is noticed", bad.what), async || {
-                    view().last_error.as_ref().is_some_and(|error| bad.told.iter().all(|text| error.contains(text)))
-                })
-                .await;
-                let view = view();
-                assert!(!view.healthy, "{}", bad.what);
-                let reason = view.last_error.clone().unwrap();
-                until(&format!("{} is told as an event", bad.what), async || {
-                    let told = |event: &NodeEvent| matches!(event, NodeEvent::RuntimeConfigRefused { reason: told } if *told == reason);
-                    seen.lock().unwrap().iter().any(told)
-                })
-                .await;
-                assert_eq!(standing(node), expected, "{} changed something", bad.what);
-                let page = node.metrics();
-                let metric = "runtime_config_last_reload_successful{config=\"annulus\"} 0";
-                assert!(page.lines().any(|line| line == metric), "{page}");
-            }
-            workload.wait_for_progress().await;
-            for node in &fleet.nodes {
-                assert_eq!(standing(node), expected, "{} changed something", bad.what);
-            }
-            file.write(good);
-            for node in &fleet.nodes {
-                until("the good file is taken again", async || node.runtime_config().unwrap().healthy).await;
-                assert!(node.runtime_config().unwrap().last_error.is_none());
-                assert_eq!(standing(node), expected);
-            }
-        }
-    }
-    workload.stop_and_verify(&fleet).await;
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_file_and_one_without_the_section_change_nothing() {
     let file = RuntimeFile::new(FLIPPED);
     let fleet = Fleet::start(1, customise(file.path())).await;
@@ -411,4 +357,62 @@ async fn startup_with_an_invalid_file_uses_the_cached_last_good_config() {
     fleet.complete().await;
     assert_eq!(standing(&node), (StoreKind::InMemory, true, 0));
     fleet.stop().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn invalid_file_is_reported_and_ignored_at_every_step_until_fixed() {
+        let file = RuntimeFile::new("multi_kv_config: {}\n");
+        let fleet = Fleet::start(2, customise(file.path())).await;
+        let workload = Workload::start(&fleet.nodes);
+        for (good, expected) in [
+            ("multi_kv_config: {}\n", (StoreKind::InMemory, false, 0)),
+            (MIRROR, (StoreKind::InMemory, true, 0)),
+            (FLIPPED, (StoreKind::Memberlist, true, 1)),
+            (FLIPPED_BACK, (StoreKind::InMemory, true, 2)),
+            (FLIPPED, (StoreKind::Memberlist, true, 3)),
+        ] {
+            file.write(good);
+            for node in &fleet.nodes {
+                until(&format!("{good} is in force"), async || standing(node) == expected).await;
+            }
+            for bad in &BAD {
+                let seen: Vec<_> = fleet.nodes.iter().map(record).collect();
+                (bad.make)(&file);
+                for (node, seen) in fleet.nodes.iter().zip(&seen) {
+                    let view = || node.runtime_config().unwrap();
+                    until(&format!("{} is noticed", bad.what), async || {
+                        view().last_error.as_ref().is_some_and(|error| bad.told.iter().all(|text| error.contains(text)))
+                    })
+                    .await;
+                    let view = view();
+                    assert!(!view.healthy, "{}", bad.what);
+                    let reason = view.last_error.clone().unwrap();
+                    until(&format!("{} is told as an event", bad.what), async || {
+                        let told = |event: &NodeEvent| matches!(event, NodeEvent::RuntimeConfigRefused { reason: told } if *told == reason);
+                        seen.lock().unwrap().iter().any(told)
+                    })
+                    .await;
+                    assert_eq!(standing(node), expected, "{} changed something", bad.what);
+                    let page = node.metrics();
+                    let metric = "runtime_config_last_reload_successful{config=\"annulus\"} 0";
+                    assert!(page.lines().any(|line| line == metric), "{page}");
+                }
+                workload.wait_for_progress().await;
+                for node in &fleet.nodes {
+                    assert_eq!(standing(node), expected, "{} changed something", bad.what);
+                }
+                file.write(good);
+                for node in &fleet.nodes {
+                    until("the good file is taken again", async || node.runtime_config().unwrap().healthy).await;
+                    assert!(node.runtime_config().unwrap().last_error.is_none());
+                    assert_eq!(standing(node), expected);
+                }
+            }
+        }
+        workload.stop_and_verify(&fleet).await;
+        fleet.stop().await;
+    }
 }

@@ -79,25 +79,6 @@ async fn departed_instances_do_not_return_at_the_flip(mut fleet: Fleet, runtime:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn instances_that_left_consul_do_not_return_at_the_flip() {
-    let Some(consul) = Consul::start() else { return };
-    let runtime = RuntimeFile::new(WIRED);
-    let host = consul.host();
-    let fleet = mixed_fleet(StoreKind::Consul, &runtime, move |config| config.kv.consul.host.clone_from(&host)).await;
-    departed_instances_do_not_return_at_the_flip(fleet, &runtime).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn instances_that_left_etcd_do_not_return_at_the_flip() {
-    let Some(etcd) = Etcd::start() else { return };
-    let runtime = RuntimeFile::new(WIRED);
-    let host = etcd.host();
-    let fleet =
-        mixed_fleet(StoreKind::Etcd, &runtime, move |config| config.kv.etcd.endpoints = vec![host.clone()]).await;
-    departed_instances_do_not_return_at_the_flip(fleet, &runtime).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forgetting_works_from_both_kinds_of_node_without_tombstones() {
     let Some(consul) = Consul::start() else { return };
     let runtime = RuntimeFile::new(WIRED);
@@ -136,4 +117,28 @@ async fn a_state_change_within_one_second_is_seen_without_another_heartbeat() {
         until_with_state(&format!("it is {state}"), seen, async || seen() == Some(state)).await;
     }
     fleet.stop().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn instances_that_left_consul_do_not_return_at_the_flip() {
+        let Some(consul) = Consul::start() else { return };
+        let runtime = RuntimeFile::new(WIRED);
+        let host = consul.host();
+        let fleet =
+            mixed_fleet(StoreKind::Consul, &runtime, move |config| config.kv.consul.host.clone_from(&host)).await;
+        departed_instances_do_not_return_at_the_flip(fleet, &runtime).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn instances_that_left_etcd_do_not_return_at_the_flip() {
+        let Some(etcd) = Etcd::start() else { return };
+        let runtime = RuntimeFile::new(WIRED);
+        let host = etcd.host();
+        let fleet =
+            mixed_fleet(StoreKind::Etcd, &runtime, move |config| config.kv.etcd.endpoints = vec![host.clone()]).await;
+        departed_instances_do_not_return_at_the_flip(fleet, &runtime).await;
+    }
 }

@@ -185,61 +185,6 @@ fn named(node: &Node, key: &str) -> bool {
     node.problems().iter().any(|problem| problem.code == "user_code_panicked" && problem.subject == key)
 }
 
-/// If these panics killed actors, thirty writes of each kind would stop every receiver.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn user_code_panics_on_receivers_stop_no_node_and_affect_no_other_key() {
-    let mut fleet = Fleet::empty(|_, _| {});
-    for number in 1..=5 {
-        start(&mut fleet, number).await;
-    }
-    fleet.complete().await;
-    let writer = fleet.nodes[0].clone();
-    for bug in BUGS.into_iter().filter(|bug| *bug != "delta") {
-        add(&writer, bug, "first", 1).await.unwrap();
-        until("the first value is everywhere", async || {
-            let mut seen = Vec::new();
-            for node in &fleet.nodes {
-                seen.push(count(node, bug, "first").await);
-            }
-            seen.iter().all(Option::is_some)
-        })
-        .await;
-    }
-    for round in 1..=30 {
-        for bug in BUGS {
-            add(&writer, bug, bug, round).await.unwrap();
-        }
-        add(&writer, "good", "round", round).await.unwrap();
-        for node in &fleet.nodes {
-            until("another key gets through", async || count(node, "good", "round").await == Some(round)).await;
-        }
-    }
-    for node in &fleet.nodes[1..] {
-        for bug in BUGS {
-            let key = format!("notes/{bug}");
-            until_with_state(&format!("{} names {key}", node.id()), || node.problems(), async || named(node, &key))
-                .await;
-        }
-        assert!(!named(node, "notes/good"));
-        // Push/pull continues too, omitting values that cannot be encoded.
-        assert!(node.metrics().lines().any(|line| line.starts_with("annulus_user_code_panics_total ")));
-        let quarantined = node.metrics();
-        let quarantined =
-            quarantined.lines().find(|line| line.starts_with("annulus_user_code_quarantined_total ")).unwrap();
-        assert!(!quarantined.ends_with(" 0"), "{quarantined}");
-    }
-    add(&writer, "shown", "debug", 1).await.unwrap();
-    for node in &fleet.nodes {
-        until("it is there", async || count(node, "shown", "debug").await.is_some()).await;
-        let shown = format!("{:?}", node.store().get("notes/shown").await);
-        assert!(shown.contains("`Debug` of the codec or value type panicked: a bug in debug"), "{shown}");
-        assert_unharmed(node);
-        assert!(is_complete(node, 5));
-        assert!(node.ready().is_ok(), "{:?}", node.ready());
-    }
-    fleet.stop().await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn panic_in_a_user_type_fails_the_local_write_and_keeps_the_stored_value() {
     for store in [StoreKind::Memberlist, StoreKind::InMemory, StoreKind::Multi] {
@@ -266,59 +211,6 @@ fn stores(config: &mut Config, store: StoreKind) {
         other => config.kv.store = other,
     }
     config.kv.multi.mirror_enabled = true;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn consul_values_that_panic_user_code_are_skipped_at_startup_and_runtime() {
-    let Some(consul) = Consul::start() else { return };
-    for (key, value) in [("decode", "decode"), ("join", "join"), ("drop", "drop"), ("fine", "first")] {
-        consul.request("PUT", &format!("/v1/kv/notes/{key}"), json!({ value: 1 }).to_string().as_bytes());
-    }
-    let host = consul.host();
-    let mut fleet = Fleet::empty(move |_, config| {
-        two_stores(config, StoreKind::Consul, StoreKind::Memberlist);
-        config.kv.multi.mirror_enabled = true;
-        config.kv.consul.host.clone_from(&host);
-    });
-    for number in [2, 3] {
-        let node = start(&mut fleet, number).await;
-        until_with_state("what cannot be read is named", || node.problems(), async || named(&node, "notes/decode"))
-            .await;
-    }
-    fleet.complete().await;
-    let again = fleet.take(&id(3));
-    again.stop().await;
-    start(&mut fleet, 3).await;
-    fleet.complete().await;
-    for node in &fleet.nodes {
-        let mut watch = node.store().watch_prefix("notes/");
-        let seen = async {
-            while let Some(change) = watch.next().await {
-                if &*change.key == "notes/fine" {
-                    return;
-                }
-            }
-        };
-        tokio::time::timeout(WAIT_TIMEOUT, seen).await.expect("other keys are watched");
-        assert_eq!(count(node, "fine", "first").await, Some(1));
-        let error = node.store().get("notes/decode").await.unwrap_err();
-        assert!(matches!(error, StoreError::Panicked { .. }), "{error}");
-        let gates = || node.migration().unwrap().gates.clone();
-        until_with_state("the backfill names what it waits for", gates, async || {
-            gates().iter().any(|gate| gate.name == "backfill" && gate.reason.contains("notes/decode"))
-        })
-        .await;
-        let report = node.parity().await.unwrap().unwrap();
-        assert!(report.unreadable.ids.contains(&"notes/decode".to_owned()), "{report:?}");
-        assert!(!report.secondary_has_all && report.keys.primary >= 2, "{report:?}");
-        assert_unharmed(node);
-    }
-    // Once the value is fixed, the node recovers fully.
-    consul.request("PUT", "/v1/kv/notes/decode", json!({ "mended": 1 }).to_string().as_bytes());
-    for node in &fleet.nodes {
-        until("it can be read", async || matches!(notes(node).get("decode").await, Ok(Some(_)))).await;
-    }
-    fleet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -512,4 +404,116 @@ async fn pending_waits_return_the_cause_when_the_node_fails() {
     let exit = ends("a wait", waiting).await.unwrap();
     assert!(matches!(&exit, Exit::Failed { actor, .. } if actor == "membership"), "{exit:?}");
     assert_ended(&node, &exit).await;
+}
+
+mod slow {
+    use super::*;
+
+    /// If these panics killed actors, thirty writes of each kind would stop every receiver.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn user_code_panics_on_receivers_stop_no_node_and_affect_no_other_key() {
+        let mut fleet = Fleet::empty(|_, _| {});
+        for number in 1..=5 {
+            start(&mut fleet, number).await;
+        }
+        fleet.complete().await;
+        let writer = fleet.nodes[0].clone();
+        for bug in BUGS.into_iter().filter(|bug| *bug != "delta") {
+            add(&writer, bug, "first", 1).await.unwrap();
+            until("the first value is everywhere", async || {
+                let mut seen = Vec::new();
+                for node in &fleet.nodes {
+                    seen.push(count(node, bug, "first").await);
+                }
+                seen.iter().all(Option::is_some)
+            })
+            .await;
+        }
+        for round in 1..=30 {
+            for bug in BUGS {
+                add(&writer, bug, bug, round).await.unwrap();
+            }
+            add(&writer, "good", "round", round).await.unwrap();
+            for node in &fleet.nodes {
+                until("another key gets through", async || count(node, "good", "round").await == Some(round)).await;
+            }
+        }
+        for node in &fleet.nodes[1..] {
+            for bug in BUGS {
+                let key = format!("notes/{bug}");
+                until_with_state(&format!("{} names {key}", node.id()), || node.problems(), async || named(node, &key))
+                    .await;
+            }
+            assert!(!named(node, "notes/good"));
+            // Push/pull continues too, omitting values that cannot be encoded.
+            assert!(node.metrics().lines().any(|line| line.starts_with("annulus_user_code_panics_total ")));
+            let quarantined = node.metrics();
+            let quarantined =
+                quarantined.lines().find(|line| line.starts_with("annulus_user_code_quarantined_total ")).unwrap();
+            assert!(!quarantined.ends_with(" 0"), "{quarantined}");
+        }
+        add(&writer, "shown", "debug", 1).await.unwrap();
+        for node in &fleet.nodes {
+            until("it is there", async || count(node, "shown", "debug").await.is_some()).await;
+            let shown = format!("{:?}", node.store().get("notes/shown").await);
+            assert!(shown.contains("`Debug` of the codec or value type panicked: a bug in debug"), "{shown}");
+            assert_unharmed(node);
+            assert!(is_complete(node, 5));
+            assert!(node.ready().is_ok(), "{:?}", node.ready());
+        }
+        fleet.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn consul_values_that_panic_user_code_are_skipped_at_startup_and_runtime() {
+        let Some(consul) = Consul::start() else { return };
+        for (key, value) in [("decode", "decode"), ("join", "join"), ("drop", "drop"), ("fine", "first")] {
+            consul.request("PUT", &format!("/v1/kv/notes/{key}"), json!({ value: 1 }).to_string().as_bytes());
+        }
+        let host = consul.host();
+        let mut fleet = Fleet::empty(move |_, config| {
+            two_stores(config, StoreKind::Consul, StoreKind::Memberlist);
+            config.kv.multi.mirror_enabled = true;
+            config.kv.consul.host.clone_from(&host);
+        });
+        for number in [2, 3] {
+            let node = start(&mut fleet, number).await;
+            until_with_state("what cannot be read is named", || node.problems(), async || named(&node, "notes/decode"))
+                .await;
+        }
+        fleet.complete().await;
+        let again = fleet.take(&id(3));
+        again.stop().await;
+        start(&mut fleet, 3).await;
+        fleet.complete().await;
+        for node in &fleet.nodes {
+            let mut watch = node.store().watch_prefix("notes/");
+            let seen = async {
+                while let Some(change) = watch.next().await {
+                    if &*change.key == "notes/fine" {
+                        return;
+                    }
+                }
+            };
+            tokio::time::timeout(WAIT_TIMEOUT, seen).await.expect("other keys are watched");
+            assert_eq!(count(node, "fine", "first").await, Some(1));
+            let error = node.store().get("notes/decode").await.unwrap_err();
+            assert!(matches!(error, StoreError::Panicked { .. }), "{error}");
+            let gates = || node.migration().unwrap().gates.clone();
+            until_with_state("the backfill names what it waits for", gates, async || {
+                gates().iter().any(|gate| gate.name == "backfill" && gate.reason.contains("notes/decode"))
+            })
+            .await;
+            let report = node.parity().await.unwrap().unwrap();
+            assert!(report.unreadable.ids.contains(&"notes/decode".to_owned()), "{report:?}");
+            assert!(!report.secondary_has_all && report.keys.primary >= 2, "{report:?}");
+            assert_unharmed(node);
+        }
+        // Once the value is fixed, the node recovers fully.
+        consul.request("PUT", "/v1/kv/notes/decode", json!({ "mended": 1 }).to_string().as_bytes());
+        for node in &fleet.nodes {
+            until("it can be read", async || matches!(notes(node).get("decode").await, Ok(Some(_)))).await;
+        }
+        fleet.stop().await;
+    }
 }

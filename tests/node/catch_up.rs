@@ -81,81 +81,6 @@ fn mirrored(builder: ClusterBuilder, stores: [&'static str; 2]) -> ClusterBuilde
 }
 
 #[test]
-fn operations_and_readiness_wait_for_the_values_but_the_ring_does_not() {
-    for builder in [small_pages(2), mirrored(small_pages(2), ["memberlist", "central"])] {
-        let mut cluster = filled(builder);
-        let number = add_distant(&mut cluster);
-        let node = cluster.node(number).clone();
-        let operations = cluster.spawn(number, async move {
-            let values = values(&node);
-            let mut watch = values.watch_key("098");
-            let remove = |map: &mut Map| map.remove(node.now(), "burst").map(drop).ok_or("the entry is absent");
-            let (read, watched, listed, removed) =
-                tokio::join!(values.get("097"), watch.next(), values.list(), values.update(LAST_KEY, remove));
-            assert!(read.unwrap().is_some() && watched.unwrap().is_some());
-            assert_eq!(listed.unwrap().len(), KEYS);
-            removed.unwrap();
-        });
-
-        cluster.advance(10 * SECOND);
-        let node = cluster.node(number);
-        assert!(cluster.nodes().all(|node| healthy(node) == 3));
-        let reasons = node.ready().unwrap_err();
-        assert!(matches!(&reasons[..], [NotReady::CatchingUp { .. }]), "{reasons:?}");
-        let summary = cluster.run(async { node.verdict() }).summary;
-        assert!(summary.contains(" of 100 keys from node-"), "{summary}");
-
-        node.drill("gossip", Fault::Panic).unwrap();
-        cluster.run(operations).unwrap();
-        assert_eq!(node.ready(), Ok(()));
-        cluster.advance(5 * SECOND);
-        let map = cluster.run(values(cluster.node(0)).get(LAST_KEY)).unwrap().unwrap();
-        assert_eq!(map.iter().collect::<Vec<_>>(), [("rate", &2)]);
-    }
-}
-
-#[test]
-fn a_node_whose_primary_is_central_is_ready_while_gossip_catches_up() {
-    let mut cluster = filled(mirrored(small_pages(2), ["central", "memberlist"]));
-    let number = add_distant(&mut cluster);
-    cluster.advance(10 * SECOND);
-    assert_eq!(cluster.node(number).ready(), Ok(()));
-    assert_eq!(count(&cluster, number), KEYS);
-}
-
-#[test]
-fn mirrored_heartbeats_do_not_queue_behind_values_while_gossip_is_stalled() {
-    let builder = mirrored(small_pages(2), ["memberlist", "central"]).configure(|number, config| {
-        if number == 2 {
-            config.kv.set_multi("central".parse::<StoreName>().unwrap(), "memberlist".parse::<StoreName>().unwrap());
-            config.memberlist.max_bytes = ByteSize(2000);
-        }
-    });
-    let mut cluster = filled(builder);
-    let number = cluster.add();
-    cluster.until("the catch-up stalls", || problem(&cluster, number, "catch_up_stalled").is_some());
-    cluster.complete();
-
-    fill(&cluster, number);
-    cluster.advance(120 * SECOND);
-    assert_eq!(healthy(cluster.node(0)), 3);
-}
-
-#[test]
-fn an_encrypted_cluster_with_a_label_keeps_its_values_through_a_rolling_restart() {
-    let mut cluster = filled(small_pages(3).configure(|_, config| {
-        config.memberlist.cluster_label = "blue".to_owned();
-        config.memberlist.encryption_keys = vec!["AAECAwQFBgcICQoLDA0ODw==".into()];
-    }));
-    for number in 0..3 {
-        cluster.kill(number);
-        cluster.restart(number);
-        cluster.until("the node is ready", || cluster.node(number).ready().is_ok());
-    }
-    assert_eq!([0, 1, 2].map(|number| count(&cluster, number)), [KEYS; 3]);
-}
-
-#[test]
 fn a_type_that_is_registered_after_the_start_is_read_in_full() {
     let cluster = small_pages(3).start();
     fill(&cluster, 0);
@@ -206,34 +131,115 @@ fn waiting_operations_end_when_the_node_stops() {
     assert!(read.is_err() && watched.is_none());
 }
 
-#[test]
-fn a_node_that_receives_no_packets_gets_heartbeats_and_values() {
-    for compact in [true, false] {
-        let builder = small_pages(4).configure(move |_, config| config.memberlist.compact_gossip = compact);
-        let cluster = builder.build_with(|_, builder| builder.values::<Map>(PREFIX)).start();
-        cluster.block_packets(3, true);
-        fill(&cluster, 0);
-        for _ in 0..180 {
-            cluster.advance(SECOND);
-            assert_eq!(healthy(cluster.node(3)), 4, "at {:?}", cluster.elapsed());
+mod slow {
+    use super::*;
+
+    #[test]
+    fn operations_and_readiness_wait_for_the_values_but_the_ring_does_not() {
+        for builder in [small_pages(2), mirrored(small_pages(2), ["memberlist", "central"])] {
+            let mut cluster = filled(builder);
+            let number = add_distant(&mut cluster);
+            let node = cluster.node(number).clone();
+            let operations = cluster.spawn(number, async move {
+                let values = values(&node);
+                let mut watch = values.watch_key("098");
+                let remove = |map: &mut Map| map.remove(node.now(), "burst").map(drop).ok_or("the entry is absent");
+                let (read, watched, listed, removed) =
+                    tokio::join!(values.get("097"), watch.next(), values.list(), values.update(LAST_KEY, remove));
+                assert!(read.unwrap().is_some() && watched.unwrap().is_some());
+                assert_eq!(listed.unwrap().len(), KEYS);
+                removed.unwrap();
+            });
+
+            cluster.advance(10 * SECOND);
+            let node = cluster.node(number);
+            assert!(cluster.nodes().all(|node| healthy(node) == 3));
+            let reasons = node.ready().unwrap_err();
+            assert!(matches!(&reasons[..], [NotReady::CatchingUp { .. }]), "{reasons:?}");
+            let summary = cluster.run(async { node.verdict() }).summary;
+            assert!(summary.contains(" of 100 keys from node-"), "{summary}");
+
+            node.drill("gossip", Fault::Panic).unwrap();
+            cluster.run(operations).unwrap();
+            assert_eq!(node.ready(), Ok(()));
+            cluster.advance(5 * SECOND);
+            let map = cluster.run(values(cluster.node(0)).get(LAST_KEY)).unwrap().unwrap();
+            assert_eq!(map.iter().collect::<Vec<_>>(), [("rate", &2)]);
         }
-        assert_eq!(count(&cluster, 3), KEYS);
     }
-}
 
-#[test]
-fn a_node_that_receives_no_heartbeats_forgets_no_instance() {
-    let builder = small_pages(3).configure(|_, config| {
-        // Without comparisons and push/pull, nothing repairs the ring.
-        config.memberlist.compact_gossip = false;
-        config.memberlist.pull_push_interval = Some(Duration::ZERO);
-        config.rings[0].auto_forget_unhealthy_periods = 2;
-    });
-    let cluster = builder.start();
-    cluster.block_packets(2, true);
-    cluster.advance(400 * SECOND);
+    #[test]
+    fn a_node_whose_primary_is_central_is_ready_while_gossip_catches_up() {
+        let mut cluster = filled(mirrored(small_pages(2), ["central", "memberlist"]));
+        let number = add_distant(&mut cluster);
+        cluster.advance(10 * SECOND);
+        assert_eq!(cluster.node(number).ready(), Ok(()));
+        assert_eq!(count(&cluster, number), KEYS);
+    }
 
-    assert_eq!(healthy(cluster.node(2)), 1);
-    assert_eq!(cluster.node(2).ring(RING).unwrap().snapshot().instances().len(), 3);
-    assert!(problem(&cluster, 2, "auto_forget_held_back").unwrap().contains("receives no heartbeats"));
+    #[test]
+    fn mirrored_heartbeats_do_not_queue_behind_values_while_gossip_is_stalled() {
+        let builder = mirrored(small_pages(2), ["memberlist", "central"]).configure(|number, config| {
+            if number == 2 {
+                config
+                    .kv
+                    .set_multi("central".parse::<StoreName>().unwrap(), "memberlist".parse::<StoreName>().unwrap());
+                config.memberlist.max_bytes = ByteSize(2000);
+            }
+        });
+        let mut cluster = filled(builder);
+        let number = cluster.add();
+        cluster.until("the catch-up stalls", || problem(&cluster, number, "catch_up_stalled").is_some());
+        cluster.complete();
+
+        fill(&cluster, number);
+        cluster.advance(120 * SECOND);
+        assert_eq!(healthy(cluster.node(0)), 3);
+    }
+
+    #[test]
+    fn an_encrypted_cluster_with_a_label_keeps_its_values_through_a_rolling_restart() {
+        let mut cluster = filled(small_pages(3).configure(|_, config| {
+            config.memberlist.cluster_label = "blue".to_owned();
+            config.memberlist.encryption_keys = vec!["AAECAwQFBgcICQoLDA0ODw==".into()];
+        }));
+        for number in 0..3 {
+            cluster.kill(number);
+            cluster.restart(number);
+            cluster.until("the node is ready", || cluster.node(number).ready().is_ok());
+        }
+        assert_eq!([0, 1, 2].map(|number| count(&cluster, number)), [KEYS; 3]);
+    }
+
+    #[test]
+    fn a_node_that_receives_no_packets_gets_heartbeats_and_values() {
+        for compact in [true, false] {
+            let builder = small_pages(4).configure(move |_, config| config.memberlist.compact_gossip = compact);
+            let cluster = builder.build_with(|_, builder| builder.values::<Map>(PREFIX)).start();
+            cluster.block_packets(3, true);
+            fill(&cluster, 0);
+            for _ in 0..180 {
+                cluster.advance(SECOND);
+                assert_eq!(healthy(cluster.node(3)), 4, "at {:?}", cluster.elapsed());
+            }
+            assert_eq!(count(&cluster, 3), KEYS);
+        }
+    }
+
+    #[test]
+    fn a_node_that_receives_no_heartbeats_forgets_no_instance() {
+        let builder = small_pages(3).configure(|_, config| {
+            // Without comparisons and push/pull, nothing repairs the ring.
+            config.memberlist.compact_gossip = false;
+            config.memberlist.pull_push_interval = Some(Duration::ZERO);
+            config.rings[0].auto_forget_unhealthy_periods = 2;
+        });
+        let cluster = builder.start();
+        cluster.block_packets(2, true);
+        cluster.advance(400 * SECOND);
+
+        assert_eq!(healthy(cluster.node(2)), 1);
+        assert_eq!(cluster.node(2).ring(RING).unwrap().snapshot().instances().len(), 3);
+        assert!(problem(&cluster, 2, "auto_forget_held_back").unwrap().contains("receives no heartbeats"));
+    }
 }

@@ -101,47 +101,6 @@ fn value_operations_scale_linearly_with_entry_count() {
 }
 
 #[test]
-fn store_operations_scale_linearly_with_key_count() {
-    let full = |size: usize, now: Now| {
-        let mut store = store();
-        (0..size).for_each(|key| {
-            let mut small = map(now, 2);
-            small.remove(now, "entry 0");
-            store.handle(now, Input::UserMessage(update(&format!("m/{key}"), small)));
-        });
-        polled(&mut store);
-        store
-    };
-    assert_near_linear("a push/pull, both ways", [250, 500, 1000], |size| {
-        let now = Now::read();
-        let here = full(size, now);
-        let mut there = store();
-        Box::new(move || {
-            for _ in 0..2 {
-                there.handle(now, Input::RemoteState { bytes: here.local_state(), join: false });
-            }
-            assert_eq!(polled(&mut there), size);
-        })
-    });
-    assert_near_linear("a push/pull without room for all", [250, 500, 1000], |size| {
-        let here = full(size, Now::read());
-        Box::new(move || assert!(here.local_state_within(30 * size, true).left_out.len() > size / 4))
-    });
-    assert_near_linear("a list, and forgetting tombstones", [250, 500, 1000], |size| {
-        let now = Now::read();
-        let mut store = full(size, now);
-        Box::new(move || {
-            assert_eq!(store.list("m/").len(), size);
-            let later = now + MINUTE * 30;
-            while store.next_deadline().is_some_and(|at| at <= later.mono) {
-                store.handle(later, Input::Tick);
-            }
-            assert_eq!(store.stats().tombstones_removed, size as u64);
-        })
-    });
-}
-
-#[test]
 fn ring_operations_scale_linearly_with_instance_count() {
     let ring = |size: u32, timestamp: i64| {
         let instance = |number: u32| {
@@ -266,62 +225,6 @@ async fn blob(node: &Node, key: &str) -> usize {
     entry.value.downcast_ref::<Map>().unwrap().get("blob").map_or(0, String::len)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_beyond_a_push_pull_arrive_in_pages_and_are_reported_only_beside_an_older_member() {
-    const MIB: usize = 1 << 20;
-    let mut fleet = Fleet::empty(|_, config| {
-        config.memberlist.probe_interval = Some(MINUTE);
-        config.memberlist.pull_push_interval = Some(MINUTE);
-        config.memberlist.stream_timeout = Some(MINUTE);
-    });
-    let start = async |fleet: &mut Fleet, number| {
-        let node = fleet.builder(number).codec("big/", Arc::new(Map::codec())).start().await.unwrap();
-        fleet.nodes.push(node);
-    };
-    start(&mut fleet, 1).await;
-    let one = fleet.nodes[0].clone();
-    // Make `big/c` slightly larger than the others, so that it is the one omitted from push/pull. The node has no peers
-    // yet, so no value is broadcast.
-    for (key, size) in [("big/a", 9 * MIB), ("big/b", 9 * MIB), ("big/c", 9 * MIB + 100)] {
-        let mut map = Map::new();
-        map.insert(Now::read(), "blob", "x".repeat(size));
-        let value = Value::new(map);
-        one.store().cas(key, Box::new(move |_| CasAction::Write(value.clone()))).await.unwrap();
-    }
-    until("the ring has the first node", async || is_complete(&one, 1)).await;
-
-    start(&mut fleet, 2).await;
-    fleet.complete().await;
-    let two = fleet.nodes[1].clone();
-    assert_eq!(blob(&two, "big/a").await + blob(&two, "big/b").await + blob(&two, "big/c").await, 27 * MIB + 100);
-    assert!(left_out(&one).is_empty());
-
-    // An older member joins. It stays alive, because probes are too rare to notice that it never responds.
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let older = PushNode {
-        name: "older".into(),
-        port: listener.local_addr().unwrap().port(),
-        meta: Trailer { own_types: true, ..Trailer::default() }.around(&Bytes::new()),
-        ..one.members().list[0].to_push_node()
-    };
-    let join = StreamMessage::PushPull(PushPull { join: true, nodes: vec![older], ..PushPull::default() });
-    let mut stream = tokio::net::TcpStream::connect(one.gossip_addr().unwrap()).await.unwrap();
-    stream.write_all(&encode_request(&join, &PacketOptions::default(), &mut rand::rng())).await.unwrap();
-    until_with_state("the largest is named", || one.problems(), async || left_out(&one) == ["big/c"]).await;
-    let problem = one.problems().into_iter().find(|problem| problem.subject == "big/c").unwrap();
-    assert!(problem.text.contains("push/pull") && problem.text.contains("9437"), "{problem}");
-
-    // Shrinking another value makes room for it.
-    let smaller = |current: Option<&Value>| {
-        let mut map = current.unwrap().downcast_ref::<Map>().unwrap().clone();
-        map.remove(Now::read(), "blob");
-        CasAction::Write(Value::new(map))
-    };
-    one.store().cas("big/a", Box::new(smaller)).await.unwrap();
-    until_with_state("nothing is left out", || one.problems(), async || left_out(&one).is_empty()).await;
-    fleet.stop().await;
-}
-
 /// How long the store hangs. Exceeds the heartbeat timeout.
 const HANGS: Duration = Duration::from_secs(7);
 
@@ -379,5 +282,106 @@ fn heartbeat_timeout_too_short_to_detect_a_hung_store_is_rejected() {
         config.rings[0].heartbeat_timeout = Duration::from_secs(seconds);
         let found = config.validate().err().map(|error| error.to_string()).unwrap_or_default();
         assert_eq!(!found.contains("rings[0].heartbeat_timeout"), good, "{store:?} {rate} {seconds}: {found}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn store_operations_scale_linearly_with_key_count() {
+        let full = |size: usize, now: Now| {
+            let mut store = store();
+            (0..size).for_each(|key| {
+                let mut small = map(now, 2);
+                small.remove(now, "entry 0");
+                store.handle(now, Input::UserMessage(update(&format!("m/{key}"), small)));
+            });
+            polled(&mut store);
+            store
+        };
+        assert_near_linear("a push/pull, both ways", [250, 500, 1000], |size| {
+            let now = Now::read();
+            let here = full(size, now);
+            let mut there = store();
+            Box::new(move || {
+                for _ in 0..2 {
+                    there.handle(now, Input::RemoteState { bytes: here.local_state(), join: false });
+                }
+                assert_eq!(polled(&mut there), size);
+            })
+        });
+        assert_near_linear("a push/pull without room for all", [250, 500, 1000], |size| {
+            let here = full(size, Now::read());
+            Box::new(move || assert!(here.local_state_within(30 * size, true).left_out.len() > size / 4))
+        });
+        assert_near_linear("a list, and forgetting tombstones", [250, 500, 1000], |size| {
+            let now = Now::read();
+            let mut store = full(size, now);
+            Box::new(move || {
+                assert_eq!(store.list("m/").len(), size);
+                let later = now + MINUTE * 30;
+                while store.next_deadline().is_some_and(|at| at <= later.mono) {
+                    store.handle(later, Input::Tick);
+                }
+                assert_eq!(store.stats().tombstones_removed, size as u64);
+            })
+        });
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn values_beyond_a_push_pull_arrive_in_pages_and_are_reported_only_beside_an_older_member() {
+        const MIB: usize = 1 << 20;
+        let mut fleet = Fleet::empty(|_, config| {
+            config.memberlist.probe_interval = Some(MINUTE);
+            config.memberlist.pull_push_interval = Some(MINUTE);
+            config.memberlist.stream_timeout = Some(MINUTE);
+        });
+        let start = async |fleet: &mut Fleet, number| {
+            let node = fleet.builder(number).codec("big/", Arc::new(Map::codec())).start().await.unwrap();
+            fleet.nodes.push(node);
+        };
+        start(&mut fleet, 1).await;
+        let one = fleet.nodes[0].clone();
+        // Make `big/c` slightly larger than the others, so that it is the one omitted from push/pull. The node has no
+        // peers yet, so no value is broadcast.
+        for (key, size) in [("big/a", 9 * MIB), ("big/b", 9 * MIB), ("big/c", 9 * MIB + 100)] {
+            let mut map = Map::new();
+            map.insert(Now::read(), "blob", "x".repeat(size));
+            let value = Value::new(map);
+            one.store().cas(key, Box::new(move |_| CasAction::Write(value.clone()))).await.unwrap();
+        }
+        until("the ring has the first node", async || is_complete(&one, 1)).await;
+
+        start(&mut fleet, 2).await;
+        fleet.complete().await;
+        let two = fleet.nodes[1].clone();
+        assert_eq!(blob(&two, "big/a").await + blob(&two, "big/b").await + blob(&two, "big/c").await, 27 * MIB + 100);
+        assert!(left_out(&one).is_empty());
+
+        // An older member joins. It stays alive, because probes are too rare to notice that it never responds.
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let older = PushNode {
+            name: "older".into(),
+            port: listener.local_addr().unwrap().port(),
+            meta: Trailer { own_types: true, ..Trailer::default() }.around(&Bytes::new()),
+            ..one.members().list[0].to_push_node()
+        };
+        let join = StreamMessage::PushPull(PushPull { join: true, nodes: vec![older], ..PushPull::default() });
+        let mut stream = tokio::net::TcpStream::connect(one.gossip_addr().unwrap()).await.unwrap();
+        stream.write_all(&encode_request(&join, &PacketOptions::default(), &mut rand::rng())).await.unwrap();
+        until_with_state("the largest is named", || one.problems(), async || left_out(&one) == ["big/c"]).await;
+        let problem = one.problems().into_iter().find(|problem| problem.subject == "big/c").unwrap();
+        assert!(problem.text.contains("push/pull") && problem.text.contains("9437"), "{problem}");
+
+        // Shrinking another value makes room for it.
+        let smaller = |current: Option<&Value>| {
+            let mut map = current.unwrap().downcast_ref::<Map>().unwrap().clone();
+            map.remove(Now::read(), "blob");
+            CasAction::Write(Value::new(map))
+        };
+        one.store().cas("big/a", Box::new(smaller)).await.unwrap();
+        until_with_state("nothing is left out", || one.problems(), async || left_out(&one).is_empty()).await;
+        fleet.stop().await;
     }
 }

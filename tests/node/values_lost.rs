@@ -100,19 +100,6 @@ fn deleting_all_values_just_before_a_full_stop_is_no_loss() {
 }
 
 #[test]
-fn deleting_all_values_while_a_node_is_stopped_is_no_loss() {
-    const WINDOW: Duration = Duration::from_secs(600);
-    for absence in [SETTLE, 2 * WINDOW] {
-        let mut cluster = start(|_, config| config.memberlist.removal_window = WINDOW);
-        cluster.kill(2);
-        delete(&cluster, "a");
-        cluster.advance(absence);
-        cluster.restart(2);
-        assert!(reporters(&cluster).is_empty(), "{absence:?}");
-    }
-}
-
-#[test]
 fn the_problem_ends_when_a_member_brings_the_values() {
     let mut cluster = start(|_, _| {});
     cluster.cut(&[0], &[1, 2]);
@@ -127,4 +114,21 @@ fn a_durable_fleet_reports_no_loss() {
     let mut cluster = start(|_, config| config.memberlist.durable = true);
     power_cut(&mut cluster);
     assert!(reporters(&cluster).is_empty());
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn deleting_all_values_while_a_node_is_stopped_is_no_loss() {
+        const WINDOW: Duration = Duration::from_secs(600);
+        for absence in [SETTLE, 2 * WINDOW] {
+            let mut cluster = start(|_, config| config.memberlist.removal_window = WINDOW);
+            cluster.kill(2);
+            delete(&cluster, "a");
+            cluster.advance(absence);
+            cluster.restart(2);
+            assert!(reporters(&cluster).is_empty(), "{absence:?}");
+        }
+    }
 }

@@ -288,15 +288,6 @@ async fn duplicate_instance_id_is_reported_over_gossip() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn duplicate_instance_id_is_reported_when_heartbeats_expire_between_push_pulls() {
-    two_with_one_id(|_, config| {
-        config.rings[0].heartbeat_timeout = Duration::from_secs(4);
-        config.memberlist.pull_push_interval = Some(Duration::from_secs(8));
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn duplicate_instance_id_is_reported_in_consul() {
     let Some(consul) = annulus_testkit::servers::consul::Consul::start() else { return };
     let host = consul.host();
@@ -445,4 +436,17 @@ async fn too_few_zones_for_the_replication_factor_is_reported() {
     wait_until_cleared(&node, "too_few_zones").await;
     assert_eq!(ring_text(&node).len(), 3);
     fleet.stop().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn duplicate_instance_id_is_reported_when_heartbeats_expire_between_push_pulls() {
+        two_with_one_id(|_, config| {
+            config.rings[0].heartbeat_timeout = Duration::from_secs(4);
+            config.memberlist.pull_push_interval = Some(Duration::from_secs(8));
+        })
+        .await;
+    }
 }

@@ -206,25 +206,6 @@ fn before_a_duplicate(store: StoreKind) -> Cluster {
 }
 
 #[test]
-fn the_later_of_two_nodes_with_one_id_is_never_ready() {
-    for store in [StoreKind::Memberlist, StoreKind::InMemory] {
-        let mut cluster = before_a_duplicate(store);
-        cluster.restart(2);
-        for _ in 0..1000 {
-            assert!(cluster.node(2).ready().is_err(), "{store} at {:?}", cluster.elapsed());
-            assert_eq!(cluster.node(1).ready(), Ok(()), "{store}");
-            cluster.advance(SECOND / 5);
-        }
-        let problems = cluster.node(2).problems();
-        assert!(problems.iter().any(|problem| problem.severity == Severity::NotReady), "{problems:?}");
-        cluster.kill(1);
-        cluster.advance(200 * SECOND);
-        // Problems expire by the virtual clock, which is visible only inside `run`.
-        assert_eq!(cluster.run(async { cluster.node(2).ready() }), Ok(()), "{store}");
-    }
-}
-
-#[test]
 fn a_restart_at_another_address_after_a_crash_is_ready_within_two_heartbeats() {
     for store in [StoreKind::Memberlist, StoreKind::InMemory] {
         let mut cluster = before_a_duplicate(store);
@@ -232,5 +213,28 @@ fn a_restart_at_another_address_after_a_crash_is_ready_within_two_heartbeats() {
         cluster.restart(2);
         cluster.advance(2 * cluster.node(2).config().rings[0].heartbeat_period);
         assert_eq!(cluster.node(2).ready(), Ok(()), "{store}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_later_of_two_nodes_with_one_id_is_never_ready() {
+        for store in [StoreKind::Memberlist, StoreKind::InMemory] {
+            let mut cluster = before_a_duplicate(store);
+            cluster.restart(2);
+            for _ in 0..1000 {
+                assert!(cluster.node(2).ready().is_err(), "{store} at {:?}", cluster.elapsed());
+                assert_eq!(cluster.node(1).ready(), Ok(()), "{store}");
+                cluster.advance(SECOND / 5);
+            }
+            let problems = cluster.node(2).problems();
+            assert!(problems.iter().any(|problem| problem.severity == Severity::NotReady), "{problems:?}");
+            cluster.kill(1);
+            cluster.advance(200 * SECOND);
+            // Problems expire by the virtual clock, which is visible only inside `run`.
+            assert_eq!(cluster.run(async { cluster.node(2).ready() }), Ok(()), "{store}");
+        }
     }
 }

@@ -18,34 +18,6 @@ fn users_of_pod(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn a_death_applies_to_the_process_that_died_and_not_to_its_successor() {
-    for downtime in [0, 3] {
-        let builder = Cluster::builder(STABLE + 1).configure(|number, config| {
-            if number >= STABLE {
-                config.node.id = "pod".to_owned();
-                config.node.address = "pod.example:80".to_owned();
-            }
-        });
-        let mut cluster = builder.start();
-        cluster.advance(20 * SECOND);
-        cluster.kill(STABLE);
-        cluster.advance(downtime * SECOND);
-        let successor = cluster.add();
-        for step in 0..160 {
-            cluster.advance(SECOND / 2);
-            assert_eq!(users_of_pod(&cluster), STABLE, "at step {step}, after {downtime} s of downtime");
-            assert_eq!(cluster.node(0).verdict().rings[0].unreachable, [""; 0]);
-        }
-        cluster.complete();
-
-        let killed = cluster.elapsed();
-        cluster.kill(successor);
-        cluster.until("no lookup uses the dead successor", || users_of_pod(&cluster) == 0);
-        assert!(cluster.elapsed() - killed < 30 * SECOND, "the heartbeat had to expire");
-    }
-}
-
-#[test]
 fn an_instance_that_stops_at_any_moment_of_its_start_is_kept_as_leaving() {
     for gossips in [true, false] {
         let builder = Cluster::builder(2).configure(|_, config| config.rings[0].unregister_on_shutdown = false);
@@ -62,6 +34,38 @@ fn an_instance_that_stops_at_any_moment_of_its_start_is_kept_as_leaving() {
             cluster.advance(3 * SECOND);
             assert_eq!(entry(&cluster).state, InstanceState::Leaving, "after {milliseconds} ms, gossip: {gossips}");
             assert_eq!(entry(&cluster).tokens, tokens);
+        }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_death_applies_to_the_process_that_died_and_not_to_its_successor() {
+        for downtime in [0, 3] {
+            let builder = Cluster::builder(STABLE + 1).configure(|number, config| {
+                if number >= STABLE {
+                    config.node.id = "pod".to_owned();
+                    config.node.address = "pod.example:80".to_owned();
+                }
+            });
+            let mut cluster = builder.start();
+            cluster.advance(20 * SECOND);
+            cluster.kill(STABLE);
+            cluster.advance(downtime * SECOND);
+            let successor = cluster.add();
+            for step in 0..160 {
+                cluster.advance(SECOND / 2);
+                assert_eq!(users_of_pod(&cluster), STABLE, "at step {step}, after {downtime} s of downtime");
+                assert_eq!(cluster.node(0).verdict().rings[0].unreachable, [""; 0]);
+            }
+            cluster.complete();
+
+            let killed = cluster.elapsed();
+            cluster.kill(successor);
+            cluster.until("no lookup uses the dead successor", || users_of_pod(&cluster) == 0);
+            assert!(cluster.elapsed() - killed < 30 * SECOND, "the heartbeat had to expire");
         }
     }
 }

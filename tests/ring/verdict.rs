@@ -204,37 +204,6 @@ fn suspected_merge(node: &Node) -> Option<String> {
 }
 
 #[test]
-fn both_sides_of_a_merge_name_the_foreign_instances() {
-    let mut cluster = with_unknown_slots(3, 5);
-    cluster.cut(&[0, 1, 2], &[3, 4]);
-    cluster.restart(4);
-    cluster.restart(3);
-    cluster.advance(10 * MINUTE);
-    cluster.heal();
-    cluster.until("all nodes report the merge", || cluster.nodes().all(|node| suspected_merge(node).is_some()));
-    assert!(suspected_merge(cluster.node(0)).unwrap().contains(": new-3 and new-4 appeared"));
-    assert!(suspected_merge(cluster.node(4)).unwrap().contains(": node-0, node-1 and node-2 appeared"));
-    assert_eq!(cluster.node(0).verdict().health, Health::Degraded);
-
-    cluster.leave(3);
-    cluster.leave(4);
-    wait_for_health(&cluster, Health::Healthy, &[]);
-}
-
-#[test]
-fn healed_split_with_a_new_instance_is_not_a_merge() {
-    let mut cluster = with_unknown_slots(3, 4);
-    cluster.cut(&[0, 1], &[2, 3]);
-    cluster.restart(3);
-    cluster.advance(10 * MINUTE);
-    assert!(cluster.node(0).ring(RING).unwrap().snapshot().instance("new-3").is_none());
-    cluster.heal();
-    cluster.complete();
-    cluster.advance(3 * MINUTE);
-    assert_eq!(cluster.nodes().filter_map(suspected_merge).next(), None);
-}
-
-#[test]
 fn ring_without_tokens_is_healthy_only_if_its_instances_own_partitions() {
     let configure = |_: usize, config: &mut annulus::Config| {
         for name in ["owners", "plain"] {
@@ -268,4 +237,39 @@ fn ring_without_tokens_is_healthy_only_if_its_instances_own_partitions() {
     assert!(plain.health != Health::Healthy && plain.unwritable > 0.99, "{plain:?}");
     let idle = node.problems().into_iter().filter(|problem| problem.code == "owns_nothing");
     assert_eq!(idle.map(|problem| problem.subject).collect::<Vec<_>>(), ["plain"]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn both_sides_of_a_merge_name_the_foreign_instances() {
+        let mut cluster = with_unknown_slots(3, 5);
+        cluster.cut(&[0, 1, 2], &[3, 4]);
+        cluster.restart(4);
+        cluster.restart(3);
+        cluster.advance(10 * MINUTE);
+        cluster.heal();
+        cluster.until("all nodes report the merge", || cluster.nodes().all(|node| suspected_merge(node).is_some()));
+        assert!(suspected_merge(cluster.node(0)).unwrap().contains(": new-3 and new-4 appeared"));
+        assert!(suspected_merge(cluster.node(4)).unwrap().contains(": node-0, node-1 and node-2 appeared"));
+        assert_eq!(cluster.node(0).verdict().health, Health::Degraded);
+
+        cluster.leave(3);
+        cluster.leave(4);
+        wait_for_health(&cluster, Health::Healthy, &[]);
+    }
+
+    #[test]
+    fn healed_split_with_a_new_instance_is_not_a_merge() {
+        let mut cluster = with_unknown_slots(3, 4);
+        cluster.cut(&[0, 1], &[2, 3]);
+        cluster.restart(3);
+        cluster.advance(10 * MINUTE);
+        assert!(cluster.node(0).ring(RING).unwrap().snapshot().instance("new-3").is_none());
+        cluster.heal();
+        cluster.complete();
+        cluster.advance(3 * MINUTE);
+        assert_eq!(cluster.nodes().filter_map(suspected_merge).next(), None);
+    }
 }

@@ -32,39 +32,9 @@ fn started(cluster: &Cluster, numbers: &[usize]) -> Service {
 }
 
 #[test]
-fn scaling_and_restarts_fail_no_request_and_lose_no_update() {
-    let mut cluster = Cluster::new(3);
-    cluster.delay(&[0], &[1, 2], Duration::from_millis(30));
-    cluster.lose(0.02);
-    Service::scale_and_restart(&mut cluster, identity);
-}
-
-#[test]
 fn handoff_works_when_the_ring_is_in_a_central_store() {
     let mut cluster = Cluster::builder(3).backend("central", MemoryBackend::default()).start();
     Service::scale_and_restart(&mut cluster, identity);
-}
-
-#[test]
-#[expect(deprecated, reason = "orders the seal without waiting for the flip")]
-fn handoff_works_throughout_a_migration() {
-    let cluster = guided::fleet(3, 1);
-    let ring = |number: usize| cluster.node(number).rings().remove(0);
-    let service = Service::default();
-    (0..3).for_each(|number| cluster.run(service.clone().start(number, ring(number), identity)));
-    service.settle(&cluster, &[0, 1, 2]);
-    cluster.run(async { drop(tokio::spawn(service.clone().send_requests())) });
-    for stage in [Stage::Shadow, Stage::Flipped, Stage::Sealed] {
-        cluster.run(cluster.node(0).guide(GuideOrder::to(stage))).unwrap();
-        for number in 0..3 {
-            cluster.run(service.table(number).drain()).unwrap();
-            service.table(number).resume();
-            service.settle(&cluster, &[0, 1, 2]);
-            cluster.advance(SECOND * 3);
-        }
-        guided::wait_for(&cluster, 0, stage);
-    }
-    cluster.run(service.finish());
 }
 
 #[test]
@@ -80,26 +50,6 @@ fn leaving_hands_over_the_shards_and_a_crash_moves_them() {
     assert!(cluster.elapsed() - killed_at < SECOND * 15, "gossip's verdict is used, not the heartbeat timeout");
     assert_eq!((0..2).map(|number| service.table(number).status().counters.takeovers).sum::<u64>(), lost);
     cluster.run(async { service.check_history() }).unwrap();
-}
-
-#[test]
-fn instances_without_the_table_get_no_shards_and_routers_follow_it() {
-    let cluster = Cluster::builder(4).configure(|number, config| config.rings[0].join = number != 3).start();
-    let service = started(&cluster, &[0, 1]);
-    let router = cluster.run(Sharding::builder(&ring(&cluster, 3), "counters", SHARDS).start_router()).unwrap();
-    cluster.run(router.settled()).unwrap();
-    assert_eq!(router.table(), service.table(0).table());
-    let Some(Location::Remote(peer)) = router.try_locate(7) else { panic!("a router runs no shard") };
-    assert_eq!(*peer.addr, *ring(&cluster, 3).snapshot().instance(&peer.id).unwrap().addr);
-    assert_eq!(allocation_counter::measure(|| assert!(router.owner(7).is_some())).count_total, 0);
-    assert_eq!(cluster.node(3).shard_tables()[0].name(), "counters");
-
-    cluster.run(ring(&cluster, 0).set_read_only(true)).unwrap();
-    service.settle(&cluster, &[1]);
-    assert_eq!(cluster.run(service.table(1).drain()), Err(ShardError::NoSuccessor));
-    cluster.advance(SECOND * 200);
-    assert_eq!(router.status().instances.iter().map(|one| one.shards).collect::<Vec<_>>(), [0, SHARDS as usize]);
-    assert!(cluster.nodes().all(|node| node.problems().iter().all(|problem| !problem.code.starts_with("sharding"))));
 }
 
 #[test]
@@ -291,4 +241,60 @@ fn the_history_checker_finds_overlaps_in_the_shards_of_a_ring_handle() {
     }
     assert!(ring.shard_owner(annulus::node::shard_of(u32::MAX, SHARDS) + 1, SHARDS).is_none());
     assert!(history.borrow_mut().check(cluster.elapsed()).unwrap_err().starts_with("overlap"));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn scaling_and_restarts_fail_no_request_and_lose_no_update() {
+        let mut cluster = Cluster::new(3);
+        cluster.delay(&[0], &[1, 2], Duration::from_millis(30));
+        cluster.lose(0.02);
+        Service::scale_and_restart(&mut cluster, identity);
+    }
+
+    #[test]
+    #[expect(deprecated, reason = "orders the seal without waiting for the flip")]
+    fn handoff_works_throughout_a_migration() {
+        let cluster = guided::fleet(3, 1);
+        let ring = |number: usize| cluster.node(number).rings().remove(0);
+        let service = Service::default();
+        (0..3).for_each(|number| cluster.run(service.clone().start(number, ring(number), identity)));
+        service.settle(&cluster, &[0, 1, 2]);
+        cluster.run(async { drop(tokio::spawn(service.clone().send_requests())) });
+        for stage in [Stage::Shadow, Stage::Flipped, Stage::Sealed] {
+            cluster.run(cluster.node(0).guide(GuideOrder::to(stage))).unwrap();
+            for number in 0..3 {
+                cluster.run(service.table(number).drain()).unwrap();
+                service.table(number).resume();
+                service.settle(&cluster, &[0, 1, 2]);
+                cluster.advance(SECOND * 3);
+            }
+            guided::wait_for(&cluster, 0, stage);
+        }
+        cluster.run(service.finish());
+    }
+
+    #[test]
+    fn instances_without_the_table_get_no_shards_and_routers_follow_it() {
+        let cluster = Cluster::builder(4).configure(|number, config| config.rings[0].join = number != 3).start();
+        let service = started(&cluster, &[0, 1]);
+        let router = cluster.run(Sharding::builder(&ring(&cluster, 3), "counters", SHARDS).start_router()).unwrap();
+        cluster.run(router.settled()).unwrap();
+        assert_eq!(router.table(), service.table(0).table());
+        let Some(Location::Remote(peer)) = router.try_locate(7) else { panic!("a router runs no shard") };
+        assert_eq!(*peer.addr, *ring(&cluster, 3).snapshot().instance(&peer.id).unwrap().addr);
+        assert_eq!(allocation_counter::measure(|| assert!(router.owner(7).is_some())).count_total, 0);
+        assert_eq!(cluster.node(3).shard_tables()[0].name(), "counters");
+
+        cluster.run(ring(&cluster, 0).set_read_only(true)).unwrap();
+        service.settle(&cluster, &[1]);
+        assert_eq!(cluster.run(service.table(1).drain()), Err(ShardError::NoSuccessor));
+        cluster.advance(SECOND * 200);
+        assert_eq!(router.status().instances.iter().map(|one| one.shards).collect::<Vec<_>>(), [0, SHARDS as usize]);
+        assert!(
+            cluster.nodes().all(|node| node.problems().iter().all(|problem| !problem.code.starts_with("sharding")))
+        );
+    }
 }

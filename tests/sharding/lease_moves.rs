@@ -97,35 +97,6 @@ impl Fleet {
 }
 
 #[test]
-fn leases_move_under_load_and_the_old_store_is_switched_off() {
-    let mut fleet = Fleet::start("old", |_| {});
-    fleet.cluster.run(async { drop(tokio::spawn(fleet.service.clone().send_requests())) });
-    (0..2).for_each(|number| fleet.redeploy(number, "old new"));
-    let table = fleet.service.table(0);
-    let error = fleet.cluster.run(table.move_leases("new")).unwrap_err().to_string();
-    assert!(error.starts_with("node-2 has no lease store new, only old."), "{error}");
-    fleet.redeploy(2, "old new");
-
-    fleet.new.set_available(false);
-    assert!(fleet.cluster.run(table.check_lease_move("new")).unwrap_err().to_string().contains("table in new"));
-    fleet.new.set_available(true);
-    fleet.cluster.run(table.check_lease_move("new")).unwrap();
-    assert_eq!(fleet.keys(&fleet.new), Vec::<String>::new());
-
-    let epochs = fleet.epochs();
-    for (number, to) in [(0, "new"), (1, "old"), (2, "new"), (0, "new")] {
-        fleet.cluster.run(fleet.service.table(number).move_leases(to)).unwrap();
-    }
-    assert_eq!(fleet.keys(&fleet.old).iter().filter(|key| key.contains("sessions")).count(), 0);
-    fleet.old.set_available(false);
-    fleet.cluster.advance(SECOND * 15);
-    assert_eq!((fleet.epochs(), table.status().problem), (epochs, None));
-    fleet.redeploy(0, "old new");
-    (0..3).for_each(|number| fleet.redeploy(number, "new"));
-    fleet.cluster.run(fleet.service.finish());
-}
-
-#[test]
 fn under_multi_a_move_can_be_cancelled_and_outlives_the_node_that_began_it() {
     let mut fleet = Fleet::start("", |config| config.kv.set_multi(name("old"), name("new")));
     let begin = |fleet: &Fleet| {
@@ -148,49 +119,6 @@ fn under_multi_a_move_can_be_cancelled_and_outlives_the_node_that_began_it() {
     fleet.cluster.advance(SECOND * 25);
     assert!(table.status().lease_stores.unwrap().has_moved_to("new") && fleet.service.has_settled(&[0, 2]));
     fleet.cluster.run(async { fleet.service.check_history() }).unwrap();
-}
-
-#[test]
-fn a_node_with_an_empty_or_copied_store_stays_unready_even_without_its_peers() {
-    for copied in [false, true] {
-        let mut fleet = Fleet::start("old", |_| {});
-        fleet.cluster.leave(2);
-        for key in fleet.keys(&fleet.old).iter().filter(|_| copied) {
-            let found = fleet.cluster.run(fleet.old.get(key, Consistency::Linearizable)).unwrap().unwrap();
-            fleet.cluster.run(fleet.new.write(key, found.value, None)).unwrap();
-        }
-        assert_eq!(fleet.keys(&fleet.new).len(), if copied { 3 } else { 0 });
-        fleet.settings.set(("new", 0));
-        fleet.start_refused(2);
-        assert!(fleet.service.has_settled(&[0, 1]) && fleet.is_ready(fleet.cluster.node(0)));
-        (0..2).for_each(|number| fleet.cluster.kill(number));
-        fleet.assert_refused(2);
-    }
-}
-
-#[test]
-fn an_outage_leaves_nodes_ready_and_a_lost_store_needs_a_new_epoch_base() {
-    let mut fleet = Fleet::start("old", |config| config.kv.set_store(name("ring")));
-    fleet.old.set_available(false);
-    fleet.cluster.kill(2);
-    fleet.cluster.restart(2);
-    fleet.service.join(&fleet.cluster, 2, leased);
-    fleet.cluster.advance(SECOND * 60);
-    assert!(fleet.cluster.nodes().all(|node| fleet.is_ready(node)));
-
-    fleet.settings.set(("new", 0));
-    (0..3).for_each(|number| fleet.cluster.kill(number));
-    for number in [0, 1, 2, 0] {
-        fleet.start_refused(number);
-        fleet.cluster.kill(number);
-    }
-    fleet.settings.set(("new", 1000));
-    for number in ALL {
-        fleet.cluster.restart(number);
-        fleet.service.join(&fleet.cluster, number, leased);
-    }
-    fleet.service.settle(&fleet.cluster, &ALL);
-    assert!(fleet.epochs().iter().all(|epoch| *epoch > 1000));
 }
 
 #[test]
@@ -230,5 +158,81 @@ fn unusable_lists_of_lease_stores_are_refused() {
         let names = stores.split(' ').map(str::to_owned).collect();
         let error = Config::builder("a").with(|config| config.kv.lease_stores = names).build().unwrap_err();
         assert!(error.to_string().contains(reason), "{stores}: {error}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn leases_move_under_load_and_the_old_store_is_switched_off() {
+        let mut fleet = Fleet::start("old", |_| {});
+        fleet.cluster.run(async { drop(tokio::spawn(fleet.service.clone().send_requests())) });
+        (0..2).for_each(|number| fleet.redeploy(number, "old new"));
+        let table = fleet.service.table(0);
+        let error = fleet.cluster.run(table.move_leases("new")).unwrap_err().to_string();
+        assert!(error.starts_with("node-2 has no lease store new, only old."), "{error}");
+        fleet.redeploy(2, "old new");
+
+        fleet.new.set_available(false);
+        assert!(fleet.cluster.run(table.check_lease_move("new")).unwrap_err().to_string().contains("table in new"));
+        fleet.new.set_available(true);
+        fleet.cluster.run(table.check_lease_move("new")).unwrap();
+        assert_eq!(fleet.keys(&fleet.new), Vec::<String>::new());
+
+        let epochs = fleet.epochs();
+        for (number, to) in [(0, "new"), (1, "old"), (2, "new"), (0, "new")] {
+            fleet.cluster.run(fleet.service.table(number).move_leases(to)).unwrap();
+        }
+        assert_eq!(fleet.keys(&fleet.old).iter().filter(|key| key.contains("sessions")).count(), 0);
+        fleet.old.set_available(false);
+        fleet.cluster.advance(SECOND * 15);
+        assert_eq!((fleet.epochs(), table.status().problem), (epochs, None));
+        fleet.redeploy(0, "old new");
+        (0..3).for_each(|number| fleet.redeploy(number, "new"));
+        fleet.cluster.run(fleet.service.finish());
+    }
+
+    #[test]
+    fn a_node_with_an_empty_or_copied_store_stays_unready_even_without_its_peers() {
+        for copied in [false, true] {
+            let mut fleet = Fleet::start("old", |_| {});
+            fleet.cluster.leave(2);
+            for key in fleet.keys(&fleet.old).iter().filter(|_| copied) {
+                let found = fleet.cluster.run(fleet.old.get(key, Consistency::Linearizable)).unwrap().unwrap();
+                fleet.cluster.run(fleet.new.write(key, found.value, None)).unwrap();
+            }
+            assert_eq!(fleet.keys(&fleet.new).len(), if copied { 3 } else { 0 });
+            fleet.settings.set(("new", 0));
+            fleet.start_refused(2);
+            assert!(fleet.service.has_settled(&[0, 1]) && fleet.is_ready(fleet.cluster.node(0)));
+            (0..2).for_each(|number| fleet.cluster.kill(number));
+            fleet.assert_refused(2);
+        }
+    }
+
+    #[test]
+    fn an_outage_leaves_nodes_ready_and_a_lost_store_needs_a_new_epoch_base() {
+        let mut fleet = Fleet::start("old", |config| config.kv.set_store(name("ring")));
+        fleet.old.set_available(false);
+        fleet.cluster.kill(2);
+        fleet.cluster.restart(2);
+        fleet.service.join(&fleet.cluster, 2, leased);
+        fleet.cluster.advance(SECOND * 60);
+        assert!(fleet.cluster.nodes().all(|node| fleet.is_ready(node)));
+
+        fleet.settings.set(("new", 0));
+        (0..3).for_each(|number| fleet.cluster.kill(number));
+        for number in [0, 1, 2, 0] {
+            fleet.start_refused(number);
+            fleet.cluster.kill(number);
+        }
+        fleet.settings.set(("new", 1000));
+        for number in ALL {
+            fleet.cluster.restart(number);
+            fleet.service.join(&fleet.cluster, number, leased);
+        }
+        fleet.service.settle(&fleet.cluster, &ALL);
+        assert!(fleet.epochs().iter().all(|epoch| *epoch > 1000));
     }
 }

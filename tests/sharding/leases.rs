@@ -16,15 +16,6 @@ fn with_leases(store: &MemoryBackend) -> impl Fn(ShardingBuilder) -> ShardingBui
 }
 
 #[test]
-fn scaling_and_restarts_with_leases_lose_nothing_and_leave_no_session_behind() {
-    let mut cluster = Cluster::new(3);
-    let store = MemoryBackend::default();
-    Service::scale_and_restart(&mut cluster, with_leases(&store));
-    let keys = cluster.run(store.list("", Consistency::Linearizable)).unwrap();
-    assert!(matches!(&keys[..], [(key, _)] if key.ends_with("ring-leases/counters/table")), "{keys:?}");
-}
-
-#[test]
 fn a_singleton_fails_over_within_the_lease_and_three_seconds_and_is_never_held_twice() {
     // Keep the ring in a central store, where it needs a minute to detect a failure. Any faster failover must come from
     // the lease.
@@ -88,4 +79,17 @@ fn shards_stop_during_an_outage_and_resume_but_not_on_a_wiped_store() {
     assert!(matches!(cluster.run(table.settled()), Err(ShardError::Refused(reason)) if reason.contains("wiped")));
     assert!(has_problem("sharding_refused"));
     cluster.run(async { service.check_history() }).unwrap();
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn scaling_and_restarts_with_leases_lose_nothing_and_leave_no_session_behind() {
+        let mut cluster = Cluster::new(3);
+        let store = MemoryBackend::default();
+        Service::scale_and_restart(&mut cluster, with_leases(&store));
+        let keys = cluster.run(store.list("", Consistency::Linearizable)).unwrap();
+        assert!(matches!(&keys[..], [(key, _)] if key.ends_with("ring-leases/counters/table")), "{keys:?}");
+    }
 }

@@ -34,58 +34,6 @@ fn failure<T: std::fmt::Debug>(
     (error.kind(), error.may_have_been_handled(), (cluster.elapsed() - began).as_secs())
 }
 
-#[test]
-fn scaling_and_restarts_keep_every_message_once_and_in_order() {
-    for seed in seeds(0..4) {
-        let store = MemoryBackend::default();
-        let stopped = Rc::new(Cell::new(false));
-        let cluster = Cluster::builder(4).seed(seed).service(move |node, host| {
-            let table = if seed % 2 == 0 { builder(&node) } else { builder(&node).leases(store.clone(), 10 * SECOND) };
-            async move {
-                match host.number() {
-                    0 => drop(table.start_router().await.unwrap()),
-                    _ => drop(actors(table).threads(2).start().await.unwrap()),
-                }
-            }
-        });
-        let mut cluster =
-            if seed % 4 < 2 { cluster } else { cluster.backend("central", MemoryBackend::default()) }.start();
-        cluster.advance(10 * SECOND);
-        cluster.delay(&[0, 1, 4], &[2, 3, 5], SECOND / 1000 * (5 + seed as u32 % 40));
-        let router = cluster.node(0).shard_tables().remove(0);
-        let client = |key| {
-            let router = router.clone();
-            let stopped = stopped.clone();
-            cluster.spawn(0, async move {
-                let mut sent = 0;
-                while !stopped.get() {
-                    router.tell(key, Append(sent)).await.unwrap();
-                    let count = router.ask(key, Append(sent + 1)).await.unwrap();
-                    sent += 2;
-                    assert_eq!(count as u64, sent, "seed {seed}: {:?}", router.ask(key, Do::Missing).await);
-                    sleep(SECOND / 20).await;
-                }
-                assert!(sent > 100);
-                assert_eq!(router.ask(key, Do::List).await.unwrap(), format!("{:?}", Vec::from_iter(0..sent)));
-            })
-        };
-        let clients: Vec<_> = keys(&router).into_iter().map(client).collect();
-        let added = [cluster.add(), cluster.add()];
-        cluster.advance(10 * SECOND);
-        assert!(added.iter().any(|number| !keys_on(&router, *number).is_empty()));
-        cluster.run(join_all(added.map(|number| cluster.node(number).leave())));
-        added.into_iter().for_each(|number| cluster.kill(number));
-        for number in 1..4 {
-            assert_eq!(cluster.leave(number), [""; 0], "seed {seed}");
-            cluster.restart(number);
-            cluster.advance(SECOND / 2 * (seed as u32 % 7));
-        }
-        cluster.advance(10 * SECOND);
-        stopped.set(true);
-        assert!(cluster.run(join_all(clients)).iter().all(Result::is_ok), "seed {seed}");
-    }
-}
-
 /// A message of another version of the application.
 #[derive(Serialize, Deserialize)]
 struct Foreign<const KNOWN: bool>(serde_json::Value);
@@ -284,5 +232,62 @@ fn actix_web_serves_asks_in_a_test_cluster() {
         });
         assert!(response.ends_with(&format!("entries: {}", number + 1)), "{response}");
         cluster.leave(number);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn scaling_and_restarts_keep_every_message_once_and_in_order() {
+        for seed in seeds(0..4) {
+            let store = MemoryBackend::default();
+            let stopped = Rc::new(Cell::new(false));
+            let cluster = Cluster::builder(4).seed(seed).service(move |node, host| {
+                let table =
+                    if seed % 2 == 0 { builder(&node) } else { builder(&node).leases(store.clone(), 10 * SECOND) };
+                async move {
+                    match host.number() {
+                        0 => drop(table.start_router().await.unwrap()),
+                        _ => drop(actors(table).threads(2).start().await.unwrap()),
+                    }
+                }
+            });
+            let mut cluster =
+                if seed % 4 < 2 { cluster } else { cluster.backend("central", MemoryBackend::default()) }.start();
+            cluster.advance(10 * SECOND);
+            cluster.delay(&[0, 1, 4], &[2, 3, 5], SECOND / 1000 * (5 + seed as u32 % 40));
+            let router = cluster.node(0).shard_tables().remove(0);
+            let client = |key| {
+                let router = router.clone();
+                let stopped = stopped.clone();
+                cluster.spawn(0, async move {
+                    let mut sent = 0;
+                    while !stopped.get() {
+                        router.tell(key, Append(sent)).await.unwrap();
+                        let count = router.ask(key, Append(sent + 1)).await.unwrap();
+                        sent += 2;
+                        assert_eq!(count as u64, sent, "seed {seed}: {:?}", router.ask(key, Do::Missing).await);
+                        sleep(SECOND / 20).await;
+                    }
+                    assert!(sent > 100);
+                    assert_eq!(router.ask(key, Do::List).await.unwrap(), format!("{:?}", Vec::from_iter(0..sent)));
+                })
+            };
+            let clients: Vec<_> = keys(&router).into_iter().map(client).collect();
+            let added = [cluster.add(), cluster.add()];
+            cluster.advance(10 * SECOND);
+            assert!(added.iter().any(|number| !keys_on(&router, *number).is_empty()));
+            cluster.run(join_all(added.map(|number| cluster.node(number).leave())));
+            added.into_iter().for_each(|number| cluster.kill(number));
+            for number in 1..4 {
+                assert_eq!(cluster.leave(number), [""; 0], "seed {seed}");
+                cluster.restart(number);
+                cluster.advance(SECOND / 2 * (seed as u32 % 7));
+            }
+            cluster.advance(10 * SECOND);
+            stopped.set(true);
+            assert!(cluster.run(join_all(clients)).iter().all(Result::is_ok), "seed {seed}");
+        }
     }
 }

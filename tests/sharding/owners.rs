@@ -58,72 +58,6 @@ fn isolate<const N: usize>(seed: u64, count: usize, adjust: fn(ShardingBuilder) 
 }
 
 #[test]
-fn isolated_owners_do_not_replace_the_runs_of_the_majority() {
-    for seed in seeds(0..repetitions(1, 100)) {
-        let takeovers = isolate::<3>(seed, 1, |table| table) + isolate::<5>(seed, 2, |table| table);
-        assert!(seed != 0 || takeovers > 0, "no shard ran twice");
-    }
-}
-
-#[test]
-fn with_stop_in_minority_an_isolated_owner_takes_nothing_over() {
-    for seed in seeds(0..repetitions(3, 100)) {
-        assert_eq!(isolate::<6>(seed, 1, ShardingBuilder::stop_in_minority), 0);
-    }
-}
-
-#[test]
-fn an_isolated_owner_with_a_lease_does_not_intercept_the_moves_of_the_majority() {
-    let store = MemoryBackend::default();
-    let cluster = Cluster::new(3);
-    let [_, table, drained] = start(&cluster, |table| table.leases(store.clone(), LEASE));
-    fill(&cluster, &table);
-    let healthy = [keys_on(&table, 1), keys_on(&table, 2)].concat();
-
-    cluster.cut(&[0], &[1, 2]);
-    cluster.advance(60 * SECOND);
-    cluster.delay(&[1], &[2], SECOND / 5);
-    for _ in 0..4 {
-        let moving = drained.clone();
-        cluster.spawn(2, async move { moving.drain().await });
-        cluster.advance(10 * SECOND + SECOND / 4);
-        assert!(keys_on(&table, 2).is_empty());
-        drained.resume();
-        cluster.advance(10 * SECOND);
-    }
-    assert_entries(&cluster, &table, &healthy, "[1]");
-}
-
-#[test]
-fn shards_resume_with_their_state_after_the_lease_store_was_frozen() {
-    for seed in seeds(0..repetitions(2, 100)) {
-        let store = Freezable::default();
-        let cluster = Cluster::builder(3).seed(seed);
-        let cluster = if seed % 2 == 0 { cluster } else { cluster.backend("central", store.clone()) }.start();
-        let tables: [Table; 3] = start(&cluster, |table| table.leases(store.clone(), LEASE));
-        let table = &tables[0];
-        fill(&cluster, table);
-
-        for seconds in [6, 8, 12, 100] {
-            println!("seed {seed}: {seconds} s");
-            cluster.advance(SECOND / 7 * (seed as u32 % 25));
-            store.set_frozen(true);
-            cluster.advance(seconds * SECOND);
-            if seconds * SECOND > LEASE {
-                for key in keys(table) {
-                    cluster.run(table.ask_within(key, Append(2), SECOND / 10)).unwrap_err();
-                }
-            }
-
-            store.set_frozen(false);
-            cluster.advance(30 * SECOND);
-            assert_entries(&cluster, table, &keys(table), "[1]");
-        }
-        assert_eq!([0, 1, 2].map(|number| problem_on(&cluster, number, "shard_state_lost")), [None, None, None]);
-    }
-}
-
-#[test]
 fn a_freeze_of_four_seconds_stops_no_shard() {
     let store = Freezable::default();
     let cluster = Cluster::new(2);
@@ -222,4 +156,74 @@ fn an_owner_that_is_blocked_later_keeps_its_shards_and_gets_no_more() {
     cluster.advance(60 * SECOND);
     assert_eq!(keys_on(&blocked, 0), held);
     assert_entries(&cluster, &blocked, &keys(&blocked), "[1]");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn isolated_owners_do_not_replace_the_runs_of_the_majority() {
+        for seed in seeds(0..repetitions(1, 100)) {
+            let takeovers = isolate::<3>(seed, 1, |table| table) + isolate::<5>(seed, 2, |table| table);
+            assert!(seed != 0 || takeovers > 0, "no shard ran twice");
+        }
+    }
+
+    #[test]
+    fn with_stop_in_minority_an_isolated_owner_takes_nothing_over() {
+        for seed in seeds(0..repetitions(3, 100)) {
+            assert_eq!(isolate::<6>(seed, 1, ShardingBuilder::stop_in_minority), 0);
+        }
+    }
+
+    #[test]
+    fn an_isolated_owner_with_a_lease_does_not_intercept_the_moves_of_the_majority() {
+        let store = MemoryBackend::default();
+        let cluster = Cluster::new(3);
+        let [_, table, drained] = start(&cluster, |table| table.leases(store.clone(), LEASE));
+        fill(&cluster, &table);
+        let healthy = [keys_on(&table, 1), keys_on(&table, 2)].concat();
+
+        cluster.cut(&[0], &[1, 2]);
+        cluster.advance(60 * SECOND);
+        cluster.delay(&[1], &[2], SECOND / 5);
+        for _ in 0..4 {
+            let moving = drained.clone();
+            cluster.spawn(2, async move { moving.drain().await });
+            cluster.advance(10 * SECOND + SECOND / 4);
+            assert!(keys_on(&table, 2).is_empty());
+            drained.resume();
+            cluster.advance(10 * SECOND);
+        }
+        assert_entries(&cluster, &table, &healthy, "[1]");
+    }
+
+    #[test]
+    fn shards_resume_with_their_state_after_the_lease_store_was_frozen() {
+        for seed in seeds(0..repetitions(2, 100)) {
+            let store = Freezable::default();
+            let cluster = Cluster::builder(3).seed(seed);
+            let cluster = if seed % 2 == 0 { cluster } else { cluster.backend("central", store.clone()) }.start();
+            let tables: [Table; 3] = start(&cluster, |table| table.leases(store.clone(), LEASE));
+            let table = &tables[0];
+            fill(&cluster, table);
+
+            for seconds in [6, 8, 12, 100] {
+                println!("seed {seed}: {seconds} s");
+                cluster.advance(SECOND / 7 * (seed as u32 % 25));
+                store.set_frozen(true);
+                cluster.advance(seconds * SECOND);
+                if seconds * SECOND > LEASE {
+                    for key in keys(table) {
+                        cluster.run(table.ask_within(key, Append(2), SECOND / 10)).unwrap_err();
+                    }
+                }
+
+                store.set_frozen(false);
+                cluster.advance(30 * SECOND);
+                assert_entries(&cluster, table, &keys(table), "[1]");
+            }
+            assert_eq!([0, 1, 2].map(|number| problem_on(&cluster, number, "shard_state_lost")), [None, None, None]);
+        }
+    }
 }

@@ -55,13 +55,17 @@ async fn shards_move_on_etcd() {
     .await;
 }
 
-#[tokio::test]
-async fn a_dskit_instance_in_the_ring_gets_no_shards_and_is_undisturbed() {
-    let first = with_dskit::node(1, &[], |_| {}).await;
-    let seed = with_dskit::gossip(&first);
-    let Some(peer) = with_dskit::dskit("go", &[&format!("-memberlist.join={seed}")]).await else { return };
-    let nodes = [first, with_dskit::node(2, &[seed], |_| {}).await];
-    with_dskit::wait_for_ring(&[&nodes[0], &nodes[1]], &[&peer], &["go", "node-1", "node-2"]).await;
-    moves_shards(&nodes, identity).await;
-    with_dskit::wait_for_ring(&[&nodes[0], &nodes[1]], &[&peer], &["go", "node-1", "node-2"]).await;
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_dskit_instance_in_the_ring_gets_no_shards_and_is_undisturbed() {
+        let first = with_dskit::node(1, &[], |_| {}).await;
+        let seed = with_dskit::gossip(&first);
+        let Some(peer) = with_dskit::dskit("go", &[&format!("-memberlist.join={seed}")]).await else { return };
+        let nodes = [first, with_dskit::node(2, &[seed], |_| {}).await];
+        with_dskit::wait_for_ring(&[&nodes[0], &nodes[1]], &[&peer], &["go", "node-1", "node-2"]).await;
+        moves_shards(&nodes, identity).await;
+        with_dskit::wait_for_ring(&[&nodes[0], &nodes[1]], &[&peer], &["go", "node-1", "node-2"]).await;
+    }
 }

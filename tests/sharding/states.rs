@@ -71,74 +71,6 @@ fn time_calls(cluster: &Cluster, table: &ShardRouter) -> Rc<Cell<Duration>> {
 }
 
 #[test]
-fn a_large_leave_fills_its_link_while_the_other_shards_keep_serving() {
-    for leases in [false, true] {
-        let (mut cluster, [old, new]) = fleet(leases);
-        burden(&cluster, &old, 14);
-        let longest = time_calls(&cluster, &new);
-        let began = cluster.elapsed();
-        assert_eq!(cluster.leave(0), [""; 0]);
-
-        let time = cluster.elapsed() - began;
-        assert!((14..17).contains(&time.as_secs()), "{time:?}");
-        assert_eq!(emptied(&cluster, &new), [0_u32; 0]);
-        assert_eq!(losses(&cluster, 1), "");
-        assert!(longest.get() < 6 * SECOND, "{longest:?}");
-    }
-}
-
-#[test]
-fn a_drain_may_take_longer_than_the_handoff_timeout() {
-    for (leases, seconds) in [(false, 70), (false, 250), (true, 250)] {
-        let (cluster, [old, new]) = fleet(leases);
-        burden(&cluster, &old, seconds);
-        cluster.run(old.drain()).unwrap();
-        assert_eq!(emptied(&cluster, &new), [0_u32; 0], "{}", losses(&cluster, 1));
-        assert_eq!(losses(&cluster, 0), "");
-    }
-}
-
-#[test]
-fn a_drain_or_leave_continues_after_a_cut() {
-    for leases in [false, true] {
-        for (leaves, cut) in [(false, 9), (false, 20), (true, 9)] {
-            println!("leases: {leases}, leaves: {leaves}, cut: {cut} s");
-            let (cluster, [old, new, _]) = fleet(leases);
-            burden(&cluster, &old, 10);
-            let departure = cluster.spawn(0, async move { if leaves { old.stop().await } else { old.drain().await } });
-            cluster.advance(2 * SECOND);
-            cluster.cut(&[0], &[1, 2]);
-            cluster.advance(cut * SECOND);
-            cluster.heal();
-
-            cluster.run(departure).unwrap().unwrap();
-            assert_eq!([0, 1, 2].map(|number| losses(&cluster, number)), [""; 3]);
-            assert_eq!(emptied(&cluster, &new), [0_u32; 0]);
-        }
-    }
-}
-
-#[test]
-fn a_state_outlives_a_successor_that_crashes_while_fetching_it() {
-    for leases in [false, true] {
-        let (mut cluster, tables) = fleet::<3>(leases);
-        let large = keys_on(&tables[0], 0);
-        burden(&cluster, &tables[0], 20);
-        let old = tables[0].clone();
-        let drain = cluster.spawn(0, async move { old.drain().await });
-        cluster.advance(2 * SECOND);
-        let victim = (1..=2).find(|number| keys_on(&tables[0], *number).contains(&large[0])).unwrap();
-        let served = keys_on(&tables[0], victim).into_iter().filter(|key| !large.contains(key));
-        cluster.kill(victim);
-
-        cluster.run(drain).unwrap().unwrap();
-        let own: Vec<_> = served.map(|key| tables[0].shard_of(key)).collect();
-        assert_eq!(emptied(&cluster, &tables[0]), own);
-        assert_eq!(named(&losses(&cluster, 3 - victim)), own);
-    }
-}
-
-#[test]
 fn successors_do_not_wait_for_a_process_that_was_killed_in_its_drain() {
     let (mut cluster, [old, new, _]) = fleet(false);
     burden(&cluster, &old, 20);
@@ -258,4 +190,77 @@ fn a_new_version_can_fall_back_to_the_old_type_and_a_state_that_is_never_decoded
     let text = losses(&cluster, 1);
     assert_eq!(named(&text), Vec::from_iter((0..SHARDS).filter(is_lost)));
     assert!(text.contains("expected a string") && text.contains("did not call take_state"), "{text}");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_large_leave_fills_its_link_while_the_other_shards_keep_serving() {
+        for leases in [false, true] {
+            let (mut cluster, [old, new]) = fleet(leases);
+            burden(&cluster, &old, 14);
+            let longest = time_calls(&cluster, &new);
+            let began = cluster.elapsed();
+            assert_eq!(cluster.leave(0), [""; 0]);
+
+            let time = cluster.elapsed() - began;
+            assert!((14..17).contains(&time.as_secs()), "{time:?}");
+            assert_eq!(emptied(&cluster, &new), [0_u32; 0]);
+            assert_eq!(losses(&cluster, 1), "");
+            assert!(longest.get() < 6 * SECOND, "{longest:?}");
+        }
+    }
+
+    #[test]
+    fn a_drain_may_take_longer_than_the_handoff_timeout() {
+        for (leases, seconds) in [(false, 70), (false, 250), (true, 250)] {
+            let (cluster, [old, new]) = fleet(leases);
+            burden(&cluster, &old, seconds);
+            cluster.run(old.drain()).unwrap();
+            assert_eq!(emptied(&cluster, &new), [0_u32; 0], "{}", losses(&cluster, 1));
+            assert_eq!(losses(&cluster, 0), "");
+        }
+    }
+
+    #[test]
+    fn a_drain_or_leave_continues_after_a_cut() {
+        for leases in [false, true] {
+            for (leaves, cut) in [(false, 9), (false, 20), (true, 9)] {
+                println!("leases: {leases}, leaves: {leaves}, cut: {cut} s");
+                let (cluster, [old, new, _]) = fleet(leases);
+                burden(&cluster, &old, 10);
+                let departure =
+                    cluster.spawn(0, async move { if leaves { old.stop().await } else { old.drain().await } });
+                cluster.advance(2 * SECOND);
+                cluster.cut(&[0], &[1, 2]);
+                cluster.advance(cut * SECOND);
+                cluster.heal();
+
+                cluster.run(departure).unwrap().unwrap();
+                assert_eq!([0, 1, 2].map(|number| losses(&cluster, number)), [""; 3]);
+                assert_eq!(emptied(&cluster, &new), [0_u32; 0]);
+            }
+        }
+    }
+
+    #[test]
+    fn a_state_outlives_a_successor_that_crashes_while_fetching_it() {
+        for leases in [false, true] {
+            let (mut cluster, tables) = fleet::<3>(leases);
+            let large = keys_on(&tables[0], 0);
+            burden(&cluster, &tables[0], 20);
+            let old = tables[0].clone();
+            let drain = cluster.spawn(0, async move { old.drain().await });
+            cluster.advance(2 * SECOND);
+            let victim = (1..=2).find(|number| keys_on(&tables[0], *number).contains(&large[0])).unwrap();
+            let served = keys_on(&tables[0], victim).into_iter().filter(|key| !large.contains(key));
+            cluster.kill(victim);
+
+            cluster.run(drain).unwrap().unwrap();
+            let own: Vec<_> = served.map(|key| tables[0].shard_of(key)).collect();
+            assert_eq!(emptied(&cluster, &tables[0]), own);
+            assert_eq!(named(&losses(&cluster, 3 - victim)), own);
+        }
+    }
 }

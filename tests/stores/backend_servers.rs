@@ -45,27 +45,6 @@ async fn check_restart(backend: impl Backend, restart: impl Future<Output = ()>)
     assert!(backend.write("deleted", Vec::new(), None).await.unwrap().unwrap() > deleted);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn redis_conforms_and_keeps_its_versions_across_a_crash() {
-    let Some(mut redis) = Redis::start().await else { return };
-    let url = redis.url();
-    let connect = || RedisBackend::new(&url).unwrap();
-    check_backend(connect(), connect()).await.unwrap();
-    check_store(connect).await;
-    check_restart(connect(), redis.restart()).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn postgres_conforms_and_keeps_its_versions_across_a_crash() {
-    let Some(mut postgres) = Postgres::start().await else { return };
-    let url = postgres.url();
-    let connect = || PostgresBackend::new(&url).unwrap();
-    check_backend(connect(), connect()).await.unwrap();
-    check_store(connect).await;
-    assert!(connect().write("a\0b", Vec::new(), None).await.unwrap_err().is::<Refusal>());
-    check_restart(connect(), postgres.restart()).await;
-}
-
 #[tokio::test]
 async fn consul_conforms() {
     let Some(consul) = Consul::start() else { return };
@@ -92,4 +71,29 @@ async fn etcd_conforms() {
     let connect = || EtcdBackend::new(EtcdOptions::from(&config.kv.etcd)).unwrap();
     assert!(connect().capabilities().linearizable);
     check_backend(connect(), connect()).await.unwrap();
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn redis_conforms_and_keeps_its_versions_across_a_crash() {
+        let Some(mut redis) = Redis::start().await else { return };
+        let url = redis.url();
+        let connect = || RedisBackend::new(&url).unwrap();
+        check_backend(connect(), connect()).await.unwrap();
+        check_store(connect).await;
+        check_restart(connect(), redis.restart()).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn postgres_conforms_and_keeps_its_versions_across_a_crash() {
+        let Some(mut postgres) = Postgres::start().await else { return };
+        let url = postgres.url();
+        let connect = || PostgresBackend::new(&url).unwrap();
+        check_backend(connect(), connect()).await.unwrap();
+        check_store(connect).await;
+        assert!(connect().write("a\0b", Vec::new(), None).await.unwrap_err().is::<Refusal>());
+        check_restart(connect(), postgres.restart()).await;
+    }
 }

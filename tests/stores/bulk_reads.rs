@@ -107,21 +107,6 @@ async fn consul_falls_back_to_single_reads_unless_it_is_overloaded() {
 }
 
 #[tokio::test]
-async fn etcd_adapts_to_its_transaction_limit_and_refuses_only_the_denied_keys() {
-    for version in VERSIONS {
-        let Some(mut etcd) = Etcd::start_with(version, &["--max-txn-ops=20".to_owned()]) else { return };
-        etcd.enable_accounts("node", "secret", "notes/");
-        let options = EtcdOptions { username: "node".into(), password: "secret".into(), ..etcd_options(&etcd) };
-        let store: SharedStore = EtcdStore::new(options, codecs()).unwrap();
-        fill(&store, 30).await;
-
-        assert_equals_single_reads(&store, &names(0..64)).await;
-        assert_equals_single_reads(&store, &[vec!["denied".into()], names(28..32)].concat()).await;
-        assert_eq!(store.max_batch(), 16);
-    }
-}
-
-#[tokio::test]
 async fn a_full_etcd_is_listed_in_small_pages_and_read_without_transactions() {
     let Some(etcd) = etcd_with_empty_values(&names(0..6000)) else { return };
     let proxy = FullEtcd::start(&etcd).await;
@@ -134,42 +119,61 @@ async fn a_full_etcd_is_listed_in_small_pages_and_read_without_transactions() {
     assert!(matches!(batch[..], [Ok(Some(_)), Ok(None)]), "{batch:?}");
 }
 
-#[tokio::test]
-async fn a_full_batch_of_large_values_is_read_whole() {
-    let Some(consul) = Consul::start() else { return };
-    let Some(etcd) = Etcd::start() else { return };
-    let in_consul = ConsulBackend::new(consul_options(consul.host())).unwrap();
-    let in_etcd = EtcdBackend::new(etcd_options(&etcd)).unwrap();
-    let value = vec![7; VALUE_LIMIT];
-    let keys = names(0..64);
-    let keys: Vec<&str> = keys.iter().map(|key| &**key).collect();
-    for key in &keys {
-        consul.request("PUT", &format!("/v1/kv/{key}"), &value);
-        in_etcd.write(key, value.clone(), None).await.unwrap();
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn etcd_adapts_to_its_transaction_limit_and_refuses_only_the_denied_keys() {
+        for version in VERSIONS {
+            let Some(mut etcd) = Etcd::start_with(version, &["--max-txn-ops=20".to_owned()]) else { return };
+            etcd.enable_accounts("node", "secret", "notes/");
+            let options = EtcdOptions { username: "node".into(), password: "secret".into(), ..etcd_options(&etcd) };
+            let store: SharedStore = EtcdStore::new(options, codecs()).unwrap();
+            fill(&store, 30).await;
+
+            assert_equals_single_reads(&store, &names(0..64)).await;
+            assert_equals_single_reads(&store, &[vec!["denied".into()], names(28..32)].concat()).await;
+            assert_eq!(store.max_batch(), 16);
+        }
     }
 
-    for backend in [&in_consul as &dyn Backend, &in_etcd] {
-        let batch = backend.get_many(&keys, Consistency::Leader).await.unwrap();
-        assert_eq!(batch.into_iter().flatten().flatten().filter(|found| found.value == value).count(), 64);
-    }
-}
+    #[tokio::test]
+    async fn a_full_batch_of_large_values_is_read_whole() {
+        let Some(consul) = Consul::start() else { return };
+        let Some(etcd) = Etcd::start() else { return };
+        let in_consul = ConsulBackend::new(consul_options(consul.host())).unwrap();
+        let in_etcd = EtcdBackend::new(etcd_options(&etcd)).unwrap();
+        let value = vec![7; VALUE_LIMIT];
+        let keys = names(0..64);
+        let keys: Vec<&str> = keys.iter().map(|key| &**key).collect();
+        for key in &keys {
+            consul.request("PUT", &format!("/v1/kv/{key}"), &value);
+            in_etcd.write(key, value.clone(), None).await.unwrap();
+        }
 
-#[tokio::test]
-async fn a_hundred_thousand_keys_are_listed() {
-    let Some(consul) = Consul::start() else { return };
-    let keys = names(0..100_000);
-    let Some(etcd) = etcd_with_empty_values(&keys) else { return };
-    for keys in keys.chunks(64) {
-        let writes: Vec<_> = keys.iter().map(|key| format!(r#"{{"KV":{{"Verb":"set","Key":"{key}"}}}}"#)).collect();
-        consul.request("PUT", "/v1/txn", format!("[{}]", writes.join(",")).as_bytes());
+        for backend in [&in_consul as &dyn Backend, &in_etcd] {
+            let batch = backend.get_many(&keys, Consistency::Leader).await.unwrap();
+            assert_eq!(batch.into_iter().flatten().flatten().filter(|found| found.value == value).count(), 64);
+        }
     }
 
-    let stores: [SharedStore; 2] = [
-        ConsulStore::new(consul_options(consul.host()), codecs()).unwrap(),
-        EtcdStore::new(etcd_options(&etcd), codecs()).unwrap(),
-    ];
-    for store in stores {
-        let listed = store.list_latest("notes/").await.unwrap();
-        assert!(listed.iter().eq(keys.iter().map(|key| &**key)), "{} listed {} keys", store.name(), listed.len());
+    #[tokio::test]
+    async fn a_hundred_thousand_keys_are_listed() {
+        let Some(consul) = Consul::start() else { return };
+        let keys = names(0..100_000);
+        let Some(etcd) = etcd_with_empty_values(&keys) else { return };
+        for keys in keys.chunks(64) {
+            let writes: Vec<_> = keys.iter().map(|key| format!(r#"{{"KV":{{"Verb":"set","Key":"{key}"}}}}"#)).collect();
+            consul.request("PUT", "/v1/txn", format!("[{}]", writes.join(",")).as_bytes());
+        }
+
+        let stores: [SharedStore; 2] = [
+            ConsulStore::new(consul_options(consul.host()), codecs()).unwrap(),
+            EtcdStore::new(etcd_options(&etcd), codecs()).unwrap(),
+        ];
+        for store in stores {
+            let listed = store.list_latest("notes/").await.unwrap();
+            assert!(listed.iter().eq(keys.iter().map(|key| &**key)), "{} listed {} keys", store.name(), listed.len());
+        }
     }
 }

@@ -149,29 +149,6 @@ fn a_node_that_rewrites_an_entry_drops_the_fields_that_it_does_not_know() {
     assert_eq!(fleet.on(0, read::<New>).unwrap()[0], New::Limit { rate: 1, burst: None });
 }
 
-#[test]
-fn old_nodes_migrate_entries_that_they_cannot_decode() {
-    for [from, to] in [["server", "memberlist"], ["memberlist", "server"]] {
-        let file = RuntimeFile::new(WIRED);
-        let mut fleet = Canary::start(two_stores(from, to, &file)).with_entries();
-        fleet.deploy(false);
-        assert!(fleet.stores_differ());
-
-        fleet.edit(&file, MIRROR);
-        assert!(!fleet.stores_differ());
-        fleet.edit(&file, &FLIPPED.replace("memberlist", to));
-        assert_eq!(fleet.cluster.node(1).primary_store(), name(to));
-
-        // Reads and updates follow the rules of the primary, and an update is mirrored beside the undecodable entry.
-        let is_written = fleet.on(1, async |node| put(node, "c", NARROW).await).is_ok();
-        assert_eq!([is_written, fleet.on(1, read::<Old>).is_ok()], [to == "memberlist"; 2]);
-        assert!(!fleet.stores_differ());
-
-        fleet.deploy(true);
-        assert_eq!(fleet.on(0, read::<New>).unwrap()[..2], [WIDE, New::Block]);
-    }
-}
-
 /// Starts a fleet whose stores hold two versions of one write, as release 0.1.2 may leave them. Gossip is the primary.
 fn with_two_copies(file: &RuntimeFile, in_server: New) -> Canary {
     let fleet = Canary::start(two_stores("server", "memberlist", file));
@@ -305,4 +282,32 @@ async fn etcd_keeps_entries_whole_and_readable() {
         config.kv.etcd.endpoints = vec![host.clone()];
     })
     .await;
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn old_nodes_migrate_entries_that_they_cannot_decode() {
+        for [from, to] in [["server", "memberlist"], ["memberlist", "server"]] {
+            let file = RuntimeFile::new(WIRED);
+            let mut fleet = Canary::start(two_stores(from, to, &file)).with_entries();
+            fleet.deploy(false);
+            assert!(fleet.stores_differ());
+
+            fleet.edit(&file, MIRROR);
+            assert!(!fleet.stores_differ());
+            fleet.edit(&file, &FLIPPED.replace("memberlist", to));
+            assert_eq!(fleet.cluster.node(1).primary_store(), name(to));
+
+            // Reads and updates follow the rules of the primary, and an update is mirrored beside the undecodable
+            // entry.
+            let is_written = fleet.on(1, async |node| put(node, "c", NARROW).await).is_ok();
+            assert_eq!([is_written, fleet.on(1, read::<Old>).is_ok()], [to == "memberlist"; 2]);
+            assert!(!fleet.stores_differ());
+
+            fleet.deploy(true);
+            assert_eq!(fleet.on(0, read::<New>).unwrap()[..2], [WIDE, New::Block]);
+        }
+    }
 }

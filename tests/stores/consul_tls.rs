@@ -142,11 +142,15 @@ fn invalid_tls_options_are_rejected_and_debug_hides_the_private_key() {
     assert!(!shown.contains(secret) && !shown.contains("PRIVATE"), "{shown}");
 }
 
-#[tokio::test]
-async fn consul_tls_example_joins_the_ring() {
-    let (Some(ours), Some(program)) = (certificates(), example("consul_tls")) else { return };
-    let Some(consul) = Consul::start_tls(ours.path(), false) else { return };
-    let authority = ours.path().join("consul-agent-ca.pem");
-    let done = clean_command(program.to_str().unwrap()).arg(consul.https_host()).arg(authority).output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&done.stdout), "shop-1 is in the ring\n", "{done:?}");
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn consul_tls_example_joins_the_ring() {
+        let (Some(ours), Some(program)) = (certificates(), example("consul_tls")) else { return };
+        let Some(consul) = Consul::start_tls(ours.path(), false) else { return };
+        let authority = ours.path().join("consul-agent-ca.pem");
+        let done = clean_command(program.to_str().unwrap()).arg(consul.https_host()).arg(authority).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&done.stdout), "shop-1 is in the ring\n", "{done:?}");
+    }
 }

@@ -44,47 +44,6 @@ async fn single_gossip_node_passes_the_store_suite() {
     fleet.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mirroring_memory_to_gossip_passes_the_store_suite() {
-    let fleet = two_nodes(|_, config| {
-        two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
-        config.kv.multi.mirror_enabled = true;
-    })
-    .await;
-    assert_eq!(fleet.nodes[0].store().kind(), StoreKind::Multi);
-    run(&fleet).await;
-    fleet.mirrored().await;
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mirroring_gossip_to_memory_passes_the_store_suite() {
-    let fleet = two_nodes(|_, config| {
-        two_stores(config, StoreKind::Memberlist, StoreKind::InMemory);
-        config.kv.multi.mirror_enabled = true;
-    })
-    .await;
-    run(&fleet).await;
-    fleet.mirrored().await;
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_flipped_to_gossip_pass_the_store_suite() {
-    let file = RuntimeFile::new(MIRROR);
-    let path = file.path();
-    let fleet = two_nodes(move |_, config| {
-        two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
-        config.runtime_config.file = vec![path.clone()];
-    })
-    .await;
-    fleet.mirrored().await;
-    file.write(FLIPPED);
-    fleet.primary(StoreKind::Memberlist).await;
-    run(&fleet).await;
-    fleet.stop().await;
-}
-
 /// Tests two nodes that mirror from one store to another, using real servers where the store has one.
 async fn pair(primary: StoreKind, secondary: StoreKind) {
     let uses = |store| [primary, secondary].contains(&store);
@@ -129,81 +88,8 @@ async fn mirroring_consul_to_gossip_passes_the_store_suite() {
     pair(StoreKind::Consul, StoreKind::Memberlist).await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mirroring_gossip_to_consul_passes_the_store_suite() {
-    pair(StoreKind::Memberlist, StoreKind::Consul).await;
-}
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirroring_etcd_to_gossip_passes_the_store_suite() {
     pair(StoreKind::Etcd, StoreKind::Memberlist).await;
-}
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mirroring_gossip_to_etcd_passes_the_store_suite() {
-    pair(StoreKind::Memberlist, StoreKind::Etcd).await;
-}
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mirroring_memory_to_etcd_passes_the_store_suite() {
-    pair(StoreKind::InMemory, StoreKind::Etcd).await;
-}
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn value_too_large_for_the_secondary_is_reported_and_blocks_backfill_verification() {
-    use annulus::kv::{CasAction, Value};
-    use annulus_testkit::cluster::fleet::{WAIT_TIMEOUT, until_with_state};
-
-    let Some(consul) = annulus_testkit::servers::consul::Consul::start() else { return };
-    let host = consul.host();
-    let file = RuntimeFile::new("multi_kv_config: { mirror_enabled: false }\n");
-    let path = file.path();
-    let fleet = two_nodes(move |_, config| {
-        two_stores(config, StoreKind::InMemory, StoreKind::Consul);
-        config.kv.consul.host.clone_from(&host);
-        config.runtime_config.file = vec![path.clone()];
-    })
-    .await;
-    let store = fleet.nodes[0].store();
-    let large = |_: Option<&Value>| {
-        let mut map = Map::new();
-        let now = annulus::clock::Now::read();
-        (0..20_000).for_each(|number| map.insert(now, format!("an entry with number {number}"), number));
-        CasAction::Write(Value::new(map))
-    };
-    store.cas("suite/large", Box::new(large)).await.unwrap();
-    file.write(MIRROR);
-    let status = || fleet.nodes[0].migration().unwrap();
-    until_with_state("it is known not to fit", status, async || {
-        let known = |large: &annulus::migration::LargeValue| large.key == "suite/large" && large.limit == 524_288;
-        let status = status();
-        status.large_values.iter().any(known) && status.backfill.too_large == 1
-    })
-    .await;
-    assert!(!status().backfill.verified, "{:?}", status());
-    // The store itself is healthy, so other keys still work.
-    let small = |old: Option<&Value>| {
-        let mut map = old.and_then(Value::downcast_ref::<Map>).cloned().unwrap_or_default();
-        map.insert(annulus::clock::Now::read(), "x", 1);
-        CasAction::Write(Value::new(map))
-    };
-    store.cas("suite/small", Box::new(small)).await.unwrap();
-    let arrived = async || consul.request("GET", "/v1/kv/suite/?keys", b"").contains("suite/small");
-    assert!(annulus_testkit::wait_until(WAIT_TIMEOUT, arrived).await, "{:?}", status());
-    assert!(!status().backfill.verified, "{:?}", status());
-    assert!(!consul.request("GET", "/v1/kv/suite/?keys", b"").contains("suite/large"));
-    for node in &fleet.nodes {
-        node.store().delete("suite/large").await.unwrap();
-    }
-    fleet.mirrored().await;
-    fleet.stop().await;
-}
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mirroring_consul_to_etcd_passes_the_store_suite() {
-    pair(StoreKind::Consul, StoreKind::Etcd).await;
-}
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mirroring_etcd_to_consul_passes_the_store_suite() {
-    pair(StoreKind::Etcd, StoreKind::Consul).await;
-}
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mirroring_memory_to_consul_passes_the_store_suite() {
-    pair(StoreKind::InMemory, StoreKind::Consul).await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consul_only_nodes_see_each_others_writes_and_deletes() {
@@ -229,4 +115,129 @@ async fn consul_only_nodes_see_each_others_writes_and_deletes() {
 }
 fn kv(node: &Node) -> annulus::kv::Kv<Map> {
     annulus::kv::Kv::new(node.store(), "suite/")
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn mirroring_memory_to_gossip_passes_the_store_suite() {
+        let fleet = two_nodes(|_, config| {
+            two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
+            config.kv.multi.mirror_enabled = true;
+        })
+        .await;
+        assert_eq!(fleet.nodes[0].store().kind(), StoreKind::Multi);
+        run(&fleet).await;
+        fleet.mirrored().await;
+        fleet.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn mirroring_gossip_to_memory_passes_the_store_suite() {
+        let fleet = two_nodes(|_, config| {
+            two_stores(config, StoreKind::Memberlist, StoreKind::InMemory);
+            config.kv.multi.mirror_enabled = true;
+        })
+        .await;
+        run(&fleet).await;
+        fleet.mirrored().await;
+        fleet.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn nodes_flipped_to_gossip_pass_the_store_suite() {
+        let file = RuntimeFile::new(MIRROR);
+        let path = file.path();
+        let fleet = two_nodes(move |_, config| {
+            two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
+            config.runtime_config.file = vec![path.clone()];
+        })
+        .await;
+        fleet.mirrored().await;
+        file.write(FLIPPED);
+        fleet.primary(StoreKind::Memberlist).await;
+        run(&fleet).await;
+        fleet.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn mirroring_gossip_to_consul_passes_the_store_suite() {
+        pair(StoreKind::Memberlist, StoreKind::Consul).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn mirroring_gossip_to_etcd_passes_the_store_suite() {
+        pair(StoreKind::Memberlist, StoreKind::Etcd).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn mirroring_memory_to_etcd_passes_the_store_suite() {
+        pair(StoreKind::InMemory, StoreKind::Etcd).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn value_too_large_for_the_secondary_is_reported_and_blocks_backfill_verification() {
+        use annulus::kv::{CasAction, Value};
+        use annulus_testkit::cluster::fleet::{WAIT_TIMEOUT, until_with_state};
+
+        let Some(consul) = annulus_testkit::servers::consul::Consul::start() else { return };
+        let host = consul.host();
+        let file = RuntimeFile::new("multi_kv_config: { mirror_enabled: false }\n");
+        let path = file.path();
+        let fleet = two_nodes(move |_, config| {
+            two_stores(config, StoreKind::InMemory, StoreKind::Consul);
+            config.kv.consul.host.clone_from(&host);
+            config.runtime_config.file = vec![path.clone()];
+        })
+        .await;
+        let store = fleet.nodes[0].store();
+        let large = |_: Option<&Value>| {
+            let mut map = Map::new();
+            let now = annulus::clock::Now::read();
+            (0..20_000).for_each(|number| map.insert(now, format!("an entry with number {number}"), number));
+            CasAction::Write(Value::new(map))
+        };
+        store.cas("suite/large", Box::new(large)).await.unwrap();
+        file.write(MIRROR);
+        let status = || fleet.nodes[0].migration().unwrap();
+        until_with_state("it is known not to fit", status, async || {
+            let known = |large: &annulus::migration::LargeValue| large.key == "suite/large" && large.limit == 524_288;
+            let status = status();
+            status.large_values.iter().any(known) && status.backfill.too_large == 1
+        })
+        .await;
+        assert!(!status().backfill.verified, "{:?}", status());
+        // The store itself is healthy, so other keys still work.
+        let small = |old: Option<&Value>| {
+            let mut map = old.and_then(Value::downcast_ref::<Map>).cloned().unwrap_or_default();
+            map.insert(annulus::clock::Now::read(), "x", 1);
+            CasAction::Write(Value::new(map))
+        };
+        store.cas("suite/small", Box::new(small)).await.unwrap();
+        let arrived = async || consul.request("GET", "/v1/kv/suite/?keys", b"").contains("suite/small");
+        assert!(annulus_testkit::wait_until(WAIT_TIMEOUT, arrived).await, "{:?}", status());
+        assert!(!status().backfill.verified, "{:?}", status());
+        assert!(!consul.request("GET", "/v1/kv/suite/?keys", b"").contains("suite/large"));
+        for node in &fleet.nodes {
+            node.store().delete("suite/large").await.unwrap();
+        }
+        fleet.mirrored().await;
+        fleet.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn mirroring_consul_to_etcd_passes_the_store_suite() {
+        pair(StoreKind::Consul, StoreKind::Etcd).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn mirroring_etcd_to_consul_passes_the_store_suite() {
+        pair(StoreKind::Etcd, StoreKind::Consul).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn mirroring_memory_to_consul_passes_the_store_suite() {
+        pair(StoreKind::InMemory, StoreKind::Consul).await;
+    }
 }

@@ -170,21 +170,6 @@ const ALL: &[usize] = &[0, 1, 2];
 const FILLED: &[&str] = &["kept", "removed", "deleted"];
 
 #[test]
-fn values_and_removals_survive_a_power_cut_after_a_second() {
-    let mut fleet = Fleet::new(3);
-    fleet.fill();
-    fleet.remove();
-    fleet.advance(SECOND);
-    fleet.kill(ALL);
-
-    // The first read waits for the disks.
-    ALL.iter().for_each(|node| fleet.cluster.restart(*node));
-    fleet.assert_entries(&["kept"]);
-    fleet.advance(2 * WINDOW);
-    assert_eq!(fleet.findings("disk_"), "");
-}
-
-#[test]
 fn a_kill_loses_what_was_not_synced_and_a_leave_does_not() {
     let mut fleet = Fleet::new(1);
     fleet.add(0, "one", "before the leave");
@@ -237,4 +222,23 @@ fn the_setting_needs_a_data_dir() {
     config.memberlist.durable = true;
     let error = config.validate().unwrap_err().to_string();
     assert!(error.contains("memberlist.durable") && error.contains("node.data_dir"), "{error}");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn values_and_removals_survive_a_power_cut_after_a_second() {
+        let mut fleet = Fleet::new(3);
+        fleet.fill();
+        fleet.remove();
+        fleet.advance(SECOND);
+        fleet.kill(ALL);
+
+        // The first read waits for the disks.
+        ALL.iter().for_each(|node| fleet.cluster.restart(*node));
+        fleet.assert_entries(&["kept"]);
+        fleet.advance(2 * WINDOW);
+        assert_eq!(fleet.findings("disk_"), "");
+    }
 }

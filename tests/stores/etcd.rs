@@ -66,16 +66,6 @@ async fn an_ordinary_account_sees_that_etcd_refuses_writes() {
 }
 
 #[tokio::test]
-async fn etcd_3_5_passes_the_store_suite() {
-    suite("etcd-3.5").await;
-}
-
-#[tokio::test]
-async fn etcd_3_4_passes_the_store_suite() {
-    suite("etcd-3.4").await;
-}
-
-#[tokio::test]
 async fn cas_returns_the_revision_and_stores_no_tombstones() {
     let Some(etcd) = Etcd::start() else { return };
     let store = open(config(etcd.host()));
@@ -392,54 +382,6 @@ async fn client_fails_over_to_the_next_endpoint() {
 }
 
 #[tokio::test]
-async fn client_authenticates_and_reauthenticates_when_its_token_is_invalidated() {
-    for version in annulus_testkit::servers::etcd::VERSIONS {
-        // etcd keeps auth tokens in memory, so a restart invalidates them.
-        let Some(mut etcd) = Etcd::start_version(version) else { continue };
-        let account = |password: &str| EtcdOptions {
-            username: "ring".to_owned(),
-            password: password.into(),
-            ..config(etcd.host())
-        };
-        let store = open(account("secret"));
-        let wrong = open(account("wrong"));
-        let stranger = open(config(etcd.host()));
-        let early = open(account("secret"));
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, "of before\n").unwrap();
-        let filed = open(EtcdOptions { password_file: Some(file.path().into()), ..account("") });
-        // etcd accepts any credentials until authentication is enabled.
-        set(&early, "ring/key", "a", "0").await.unwrap();
-        let mut watch = early.watch_prefix("ring/");
-        next(&mut watch).await;
-        etcd.enable_accounts("ring", "secret", "ring/");
-        set(&early, "ring/key", "a", "1").await.unwrap();
-        set(&store, "ring/key", "a", "2").await.unwrap();
-        next_where(&mut watch, |change| notes(change).get("a") == Some("2")).await;
-        for refused in [
-            store.get("other/key").await.map(drop),
-            store.list("").await.map(drop),
-            set(&store, "other/key", "a", "x").await.map(drop),
-            wrong.get("ring/key").await.map(drop),
-            stranger.get("ring/key").await.map(drop),
-        ] {
-            assert!(matches!(refused, Err(StoreError::Refused { .. })), "{version}: {refused:?}");
-        }
-        // A new password in the password file takes effect without a restart.
-        assert!(filed.get("ring/key").await.is_err());
-        std::fs::write(&file, "secret\n").unwrap();
-        assert!(wait_until(WAIT_TIMEOUT, async || filed.get("ring/key").await.is_ok()).await, "{version}");
-
-        let error = wrong.get("ring/key").await.unwrap_err().to_string();
-        assert!(error.contains("authentication failed") && !error.contains("wrong"), "{error}");
-
-        etcd.restart();
-        let back = async || set(&store, "ring/key", "a", "3").await.is_ok();
-        assert!(wait_until(WAIT_TIMEOUT, back).await, "{version}: {:?}", set(&store, "ring/key", "a", "3").await);
-        next_where(&mut watch, |change| change.fresh && notes(change).get("a") == Some("3")).await;
-    }
-}
-#[tokio::test]
 async fn mutual_tls_works_and_rejects_untrusted_peers() {
     use annulus::stores::etcd::EtcdTls;
     use annulus_testkit::servers::consul::certificates;
@@ -587,5 +529,68 @@ fn invalid_options_are_rejected_on_construction() {
     }
     for address in ["host:2379", "http://host:2379", "[::1]:2379"] {
         assert!(EtcdStore::new(config(address.to_owned()), codecs()).is_ok(), "{address}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn etcd_3_5_passes_the_store_suite() {
+        suite("etcd-3.5").await;
+    }
+
+    #[tokio::test]
+    async fn etcd_3_4_passes_the_store_suite() {
+        suite("etcd-3.4").await;
+    }
+
+    #[tokio::test]
+    async fn client_authenticates_and_reauthenticates_when_its_token_is_invalidated() {
+        for version in annulus_testkit::servers::etcd::VERSIONS {
+            // etcd keeps auth tokens in memory, so a restart invalidates them.
+            let Some(mut etcd) = Etcd::start_version(version) else { continue };
+            let account = |password: &str| EtcdOptions {
+                username: "ring".to_owned(),
+                password: password.into(),
+                ..config(etcd.host())
+            };
+            let store = open(account("secret"));
+            let wrong = open(account("wrong"));
+            let stranger = open(config(etcd.host()));
+            let early = open(account("secret"));
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, "of before\n").unwrap();
+            let filed = open(EtcdOptions { password_file: Some(file.path().into()), ..account("") });
+            // etcd accepts any credentials until authentication is enabled.
+            set(&early, "ring/key", "a", "0").await.unwrap();
+            let mut watch = early.watch_prefix("ring/");
+            next(&mut watch).await;
+            etcd.enable_accounts("ring", "secret", "ring/");
+            set(&early, "ring/key", "a", "1").await.unwrap();
+            set(&store, "ring/key", "a", "2").await.unwrap();
+            next_where(&mut watch, |change| notes(change).get("a") == Some("2")).await;
+            for refused in [
+                store.get("other/key").await.map(drop),
+                store.list("").await.map(drop),
+                set(&store, "other/key", "a", "x").await.map(drop),
+                wrong.get("ring/key").await.map(drop),
+                stranger.get("ring/key").await.map(drop),
+            ] {
+                assert!(matches!(refused, Err(StoreError::Refused { .. })), "{version}: {refused:?}");
+            }
+            // A new password in the password file takes effect without a restart.
+            assert!(filed.get("ring/key").await.is_err());
+            std::fs::write(&file, "secret\n").unwrap();
+            assert!(wait_until(WAIT_TIMEOUT, async || filed.get("ring/key").await.is_ok()).await, "{version}");
+
+            let error = wrong.get("ring/key").await.unwrap_err().to_string();
+            assert!(error.contains("authentication failed") && !error.contains("wrong"), "{error}");
+
+            etcd.restart();
+            let back = async || set(&store, "ring/key", "a", "3").await.is_ok();
+            assert!(wait_until(WAIT_TIMEOUT, back).await, "{version}: {:?}", set(&store, "ring/key", "a", "3").await);
+            next_where(&mut watch, |change| change.fresh && notes(change).get("a") == Some("3")).await;
+        }
     }
 }

@@ -63,35 +63,39 @@ async fn one_abandoned_request_ends_all_connections_to_a_hung_consul() {
     assert_fails_over(&backend).await;
 }
 
-#[tokio::test]
-async fn redis_clients_leave_a_demoted_primary() {
-    let (Some(old), Some(new)) = (Redis::start().await, Redis::start().await) else { return };
-    let balancer = Relay::start(old.addr()).await;
-    let clients = [(); 4].map(|()| RedisBackend::new(&format!("redis://{}", balancer.host())).unwrap());
-    try_join_all(clients.iter().map(|client| client.get("key", Consistency::Leader))).await.unwrap();
-    let [writer, reader, lister, deleter] = clients;
+mod slow {
+    use super::*;
 
-    // Replication is broken, so the old primary never receives the key.
-    let replication = Relay::start(new.addr()).await;
-    replication.set(RelayMode::Closed);
-    old.demote(replication.host().parse().unwrap());
-    balancer.redirect(new.addr());
+    #[tokio::test]
+    async fn redis_clients_leave_a_demoted_primary() {
+        let (Some(old), Some(new)) = (Redis::start().await, Redis::start().await) else { return };
+        let balancer = Relay::start(old.addr()).await;
+        let clients = [(); 4].map(|()| RedisBackend::new(&format!("redis://{}", balancer.host())).unwrap());
+        try_join_all(clients.iter().map(|client| client.get("key", Consistency::Leader))).await.unwrap();
+        let [writer, reader, lister, deleter] = clients;
 
-    writer.write("key", Vec::new(), None).await.unwrap_err();
-    assert!(writer.write("key", Vec::new(), None).await.unwrap().is_some());
-    reader.get("key", Consistency::Leader).await.unwrap_err();
-    assert!(reader.get("key", Consistency::Leader).await.unwrap().is_some());
-    lister.list("", Consistency::Leader).await.unwrap_err();
-    assert_eq!(lister.list("", Consistency::Leader).await.unwrap().len(), 1);
-    deleter.delete("key").await.unwrap_err();
-    deleter.delete("key").await.unwrap();
-}
+        // Replication is broken, so the old primary never receives the key.
+        let replication = Relay::start(new.addr()).await;
+        replication.set(RelayMode::Closed);
+        old.demote(replication.host().parse().unwrap());
+        balancer.redirect(new.addr());
 
-#[tokio::test]
-async fn postgres_clients_refuse_a_server_that_is_read_only_like_a_standby() {
-    let Some(postgres) = Postgres::start().await else { return };
-    PostgresBackend::new(&postgres.url()).unwrap().get("key", Consistency::Linearizable).await.unwrap();
-    let url = format!("{}?options=-c%20default_transaction_read_only%3Don", postgres.url());
-    let error = PostgresBackend::new(&url).unwrap().get("key", Consistency::Linearizable).await.unwrap_err();
-    assert!(format!("{error:?}").contains("does not allow writes"), "{error:?}");
+        writer.write("key", Vec::new(), None).await.unwrap_err();
+        assert!(writer.write("key", Vec::new(), None).await.unwrap().is_some());
+        reader.get("key", Consistency::Leader).await.unwrap_err();
+        assert!(reader.get("key", Consistency::Leader).await.unwrap().is_some());
+        lister.list("", Consistency::Leader).await.unwrap_err();
+        assert_eq!(lister.list("", Consistency::Leader).await.unwrap().len(), 1);
+        deleter.delete("key").await.unwrap_err();
+        deleter.delete("key").await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn postgres_clients_refuse_a_server_that_is_read_only_like_a_standby() {
+        let Some(postgres) = Postgres::start().await else { return };
+        PostgresBackend::new(&postgres.url()).unwrap().get("key", Consistency::Linearizable).await.unwrap();
+        let url = format!("{}?options=-c%20default_transaction_read_only%3Don", postgres.url());
+        let error = PostgresBackend::new(&url).unwrap().get("key", Consistency::Linearizable).await.unwrap_err();
+        assert!(format!("{error:?}").contains("does not allow writes"), "{error:?}");
+    }
 }

@@ -182,13 +182,6 @@ fn the_later_of_two_changes_wins() {
 }
 
 #[test]
-fn a_migration_mirrors_the_same_result() {
-    let file = flipped_file();
-    let fleet = Fleet::flipped(&file);
-    race(&fleet, || fleet.assert_mirrored());
-}
-
-#[test]
 fn removing_an_absent_entry_creates_no_key_and_wakes_no_watcher_in_any_store() {
     for fleet in [Fleet::new(), Fleet::with(|config| config.kv.set_store(central()))] {
         assert!(matches!(fleet.remove(0, "absent"), CasOutcome::Unchanged));
@@ -340,4 +333,15 @@ fn a_restore_brings_no_entries_from_before_a_delete() {
     fleet.central.set_available(true);
     (0..3).for_each(|node| fleet.cluster.restart(node));
     fleet.assert_settles_on(Some(&["new"]));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_migration_mirrors_the_same_result() {
+        let file = flipped_file();
+        let fleet = Fleet::flipped(&file);
+        race(&fleet, || fleet.assert_mirrored());
+    }
 }

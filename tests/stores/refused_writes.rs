@@ -82,36 +82,6 @@ fn ages(cluster: &Cluster) -> BTreeMap<(String, String), u64> {
     problems.into_iter().map(|problem| ((problem.code.into_owned(), problem.subject), problem.for_ms)).collect()
 }
 
-#[test]
-fn problems_keep_their_age_until_the_store_accepts_writes() {
-    let cases: [(&'static [&'static str], &str); 3] = [
-        (&["full"], "primary_refuses_writes"),
-        (&["full", "other"], "primary_refuses_writes"),
-        (&["other", "full"], "mirror_behind"),
-    ];
-    for (names, code) in cases {
-        let store = Fillable::default();
-        let cluster = start(&store, names);
-        let reported = || [code, "sharding_degraded"].map(|code| ages(&cluster).keys().any(|(one, _)| one == code));
-        assert_eq!(reported(), [false; 2], "{names:?}");
-
-        store.is_full.store(true, Ordering::Relaxed);
-        for _ in 0..180 {
-            let before = ages(&cluster);
-            cluster.advance(SECOND);
-            let after = ages(&cluster);
-            for (problem, age) in before {
-                let has_aged = after.get(&problem).is_some_and(|later| *later >= age + 1000);
-                assert!(has_aged, "{names:?}: {problem:?} was cleared after {age} ms: {after:?}");
-            }
-        }
-        assert_eq!(reported(), [true; 2], "{names:?}");
-
-        store.is_full.store(false, Ordering::Relaxed);
-        cluster.until("the problems are cleared", || reported() == [false; 2]);
-    }
-}
-
 /// Starts a reader, which is node 0, and three instances.
 fn with_reader(store: &Fillable, is_migrating: bool) -> Cluster {
     let builder = Cluster::builder(4).backend("full", store.clone()).configure(move |number, config| {
@@ -136,30 +106,6 @@ fn problem_texts(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn a_reader_keeps_its_ring_while_the_store_reports_that_it_is_full() {
-    for is_migrating in [false, true] {
-        let store = Fillable { reports: true, ..Fillable::default() };
-        let mut cluster = with_reader(&store, is_migrating);
-        for is_full in [true, false, true, false] {
-            store.is_full.store(is_full, Ordering::Relaxed);
-            for second in 0..200 {
-                cluster.advance(SECOND);
-                let text = problem_texts(&cluster);
-                assert!(can_look_up(&cluster) && !text.contains("dead"), "after {second} s: {text}");
-                assert!(second < 30 || text.contains("the disk is full") == is_full, "after {second} s: {text}");
-            }
-        }
-        // Real deaths are still detected, and a later refusal does not undo them.
-        (1..4).for_each(|number| cluster.kill(number));
-        for is_full in [false, true] {
-            store.is_full.store(is_full, Ordering::Relaxed);
-            cluster.advance(100 * SECOND);
-            assert!(!can_look_up(&cluster), "{}", problem_texts(&cluster));
-        }
-    }
-}
-
-#[test]
 fn a_reader_suspects_the_store_when_all_heartbeats_stop_together() {
     let store = Fillable::default();
     let mut cluster = with_reader(&store, false);
@@ -174,4 +120,62 @@ fn a_reader_suspects_the_store_when_all_heartbeats_stop_together() {
     cluster.until("the problem is cleared", || problem_texts(&cluster).is_empty());
     cluster.kill(3);
     cluster.until("a single death is not blamed on the store", || problem_texts(&cluster).contains("forget"));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn problems_keep_their_age_until_the_store_accepts_writes() {
+        let cases: [(&'static [&'static str], &str); 3] = [
+            (&["full"], "primary_refuses_writes"),
+            (&["full", "other"], "primary_refuses_writes"),
+            (&["other", "full"], "mirror_behind"),
+        ];
+        for (names, code) in cases {
+            let store = Fillable::default();
+            let cluster = start(&store, names);
+            let reported = || [code, "sharding_degraded"].map(|code| ages(&cluster).keys().any(|(one, _)| one == code));
+            assert_eq!(reported(), [false; 2], "{names:?}");
+
+            store.is_full.store(true, Ordering::Relaxed);
+            for _ in 0..180 {
+                let before = ages(&cluster);
+                cluster.advance(SECOND);
+                let after = ages(&cluster);
+                for (problem, age) in before {
+                    let has_aged = after.get(&problem).is_some_and(|later| *later >= age + 1000);
+                    assert!(has_aged, "{names:?}: {problem:?} was cleared after {age} ms: {after:?}");
+                }
+            }
+            assert_eq!(reported(), [true; 2], "{names:?}");
+
+            store.is_full.store(false, Ordering::Relaxed);
+            cluster.until("the problems are cleared", || reported() == [false; 2]);
+        }
+    }
+
+    #[test]
+    fn a_reader_keeps_its_ring_while_the_store_reports_that_it_is_full() {
+        for is_migrating in [false, true] {
+            let store = Fillable { reports: true, ..Fillable::default() };
+            let mut cluster = with_reader(&store, is_migrating);
+            for is_full in [true, false, true, false] {
+                store.is_full.store(is_full, Ordering::Relaxed);
+                for second in 0..200 {
+                    cluster.advance(SECOND);
+                    let text = problem_texts(&cluster);
+                    assert!(can_look_up(&cluster) && !text.contains("dead"), "after {second} s: {text}");
+                    assert!(second < 30 || text.contains("the disk is full") == is_full, "after {second} s: {text}");
+                }
+            }
+            // Real deaths are still detected, and a later refusal does not undo them.
+            (1..4).for_each(|number| cluster.kill(number));
+            for is_full in [false, true] {
+                store.is_full.store(is_full, Ordering::Relaxed);
+                cluster.advance(100 * SECOND);
+                assert!(!can_look_up(&cluster), "{}", problem_texts(&cluster));
+            }
+        }
+    }
 }

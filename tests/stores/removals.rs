@@ -106,39 +106,6 @@ fn restart(cluster: &mut Cluster, node: usize) {
 }
 
 #[test]
-fn removals_outlast_a_pause_and_their_names_can_be_used_again() {
-    for compact in [true, false] {
-        let cluster = three_nodes().configure(move |_, config| config.memberlist.compact_gossip = compact).start();
-        fill(&cluster);
-        cluster.pause(2);
-        // Packets that are sent before the member is declared dead wait in its socket.
-        cluster.advance(2 * MINUTE);
-        remove(&cluster);
-        cluster.resume(2);
-        assert_settles_on(&cluster, &["kept"]);
-
-        add(&cluster, 2, "one", "removed");
-        add(&cluster, 1, "two", "new");
-        assert_settles_on(&cluster, &["kept", "removed", "new"]);
-        assert!(late_members(&cluster, 0).is_empty() && short_windows(&cluster, 2).is_empty());
-    }
-}
-
-#[test]
-fn removals_outlast_a_partition_during_which_all_other_nodes_restart() {
-    let mut cluster = three_nodes().start();
-    fill(&cluster);
-    cluster.cut(&[2], &[0, 1]);
-    remove(&cluster);
-    restart(&mut cluster, 0);
-    restart(&mut cluster, 1);
-    cluster.heal();
-
-    assert_settles_on(&cluster, &["kept"]);
-    assert_repair_has_ended(&cluster);
-}
-
-#[test]
 fn a_member_that_returns_after_the_window_is_named() {
     let cluster = three_nodes().configure(|_, config| config.memberlist.removal_window = 2 * MINUTE).start();
     fill(&cluster);
@@ -150,50 +117,6 @@ fn a_member_that_returns_after_the_window_is_named() {
     assert_repair_has_ended(&cluster);
     let late = late_members(&cluster, 0);
     assert!(matches!(&late[..], [text] if text.contains("member node-2")), "{late:?}");
-}
-
-#[test]
-fn deleted_keys_give_way_on_all_nodes_when_one_is_full() {
-    let limit = |node, config: &mut Config| config.memberlist.max_keys = if node == 0 { 8 } else { 100 };
-    let cluster = three_nodes().configure(limit).start();
-    for round in 0..3 {
-        for number in 0..4 {
-            let key = format!("{round}-{number}");
-            add(&cluster, 0, &key, "entry");
-            cluster.run(kv(&cluster, 0).delete(&key)).unwrap();
-        }
-        cluster.advance(2 * MINUTE);
-    }
-
-    assert_repair_has_ended(&cluster);
-    let notices = short_windows(&cluster, 1);
-    assert!(matches!(&notices[..], [text] if text.contains("usage/1-") && text.contains("only 5 min")), "{notices:?}");
-}
-
-#[test]
-fn the_window_begins_when_the_last_member_announces_it() {
-    let is_upgraded = Rc::new(Cell::new(false));
-    let upgraded = is_upgraded.clone();
-    let configure = move |node, config: &mut Config| {
-        if node == 1 && !upgraded.get() {
-            config.memberlist.removal_window = Duration::ZERO;
-        }
-    };
-    let mut cluster = three_nodes().configure(configure).start();
-    fill(&cluster);
-    remove(&cluster);
-    assert_repair_has_ended(&cluster);
-    add(&cluster, 1, "one", "removed");
-    add(&cluster, 1, "two", "deleted");
-    assert_settles_on(&cluster, &["kept", "removed", "deleted"]);
-
-    cluster.cut(&[2], &[0, 1]);
-    is_upgraded.set(true);
-    restart(&mut cluster, 1);
-    remove(&cluster);
-    cluster.heal();
-    assert_settles_on(&cluster, &["kept"]);
-    assert_repair_has_ended(&cluster);
 }
 
 fn central() -> StoreName {
@@ -219,36 +142,120 @@ fn switch(cluster: &Cluster, file: &RuntimeFile, primary: &str, mirrors: bool) {
     assert!(cluster.nodes().all(|node| node.primary_store().to_string() == primary));
 }
 
-#[test]
-fn the_window_holds_while_gossip_is_mirrored_and_ends_with_a_rollback() {
-    let file = RuntimeFile::new(&runtime("memberlist", true));
-    let mut cluster = with_two_stores(&file);
-    fill(&cluster);
-    cluster.pause(2);
-    cluster.advance(2 * MINUTE);
-    remove(&cluster);
-    restart(&mut cluster, 1);
-    cluster.resume(2);
-    assert_settles_on(&cluster, &["kept"]);
+mod slow {
+    use super::*;
 
-    switch(&cluster, &file, "central", true);
-    add(&cluster, 0, "one", "kept");
-    add(&cluster, 0, "one", "removed");
-    assert!(short_windows(&cluster, 0).is_empty());
-    switch(&cluster, &file, "memberlist", true);
-    assert_settles_on(&cluster, &["kept", "removed"]);
-}
+    #[test]
+    fn removals_outlast_a_pause_and_their_names_can_be_used_again() {
+        for compact in [true, false] {
+            let cluster = three_nodes().configure(move |_, config| config.memberlist.compact_gossip = compact).start();
+            fill(&cluster);
+            cluster.pause(2);
+            // Packets that are sent before the member is declared dead wait in its socket.
+            cluster.advance(2 * MINUTE);
+            remove(&cluster);
+            cluster.resume(2);
+            assert_settles_on(&cluster, &["kept"]);
 
-#[test]
-fn resolving_in_favour_of_the_central_store_overrides_old_removals() {
-    let file = RuntimeFile::new(&runtime("memberlist", true));
-    let cluster = with_two_stores(&file);
-    fill(&cluster);
-    switch(&cluster, &file, "memberlist", false);
-    remove(&cluster);
-
-    for key in ["usage/one", "usage/two"] {
-        cluster.run(cluster.node(1).resolve(key, Keep::Store(central()))).unwrap();
+            add(&cluster, 2, "one", "removed");
+            add(&cluster, 1, "two", "new");
+            assert_settles_on(&cluster, &["kept", "removed", "new"]);
+            assert!(late_members(&cluster, 0).is_empty() && short_windows(&cluster, 2).is_empty());
+        }
     }
-    assert_settles_on(&cluster, &["kept", "removed", "deleted"]);
+
+    #[test]
+    fn removals_outlast_a_partition_during_which_all_other_nodes_restart() {
+        let mut cluster = three_nodes().start();
+        fill(&cluster);
+        cluster.cut(&[2], &[0, 1]);
+        remove(&cluster);
+        restart(&mut cluster, 0);
+        restart(&mut cluster, 1);
+        cluster.heal();
+
+        assert_settles_on(&cluster, &["kept"]);
+        assert_repair_has_ended(&cluster);
+    }
+
+    #[test]
+    fn deleted_keys_give_way_on_all_nodes_when_one_is_full() {
+        let limit = |node, config: &mut Config| config.memberlist.max_keys = if node == 0 { 8 } else { 100 };
+        let cluster = three_nodes().configure(limit).start();
+        for round in 0..3 {
+            for number in 0..4 {
+                let key = format!("{round}-{number}");
+                add(&cluster, 0, &key, "entry");
+                cluster.run(kv(&cluster, 0).delete(&key)).unwrap();
+            }
+            cluster.advance(2 * MINUTE);
+        }
+
+        assert_repair_has_ended(&cluster);
+        let notices = short_windows(&cluster, 1);
+        assert!(
+            matches!(&notices[..], [text] if text.contains("usage/1-") && text.contains("only 5 min")),
+            "{notices:?}"
+        );
+    }
+
+    #[test]
+    fn the_window_begins_when_the_last_member_announces_it() {
+        let is_upgraded = Rc::new(Cell::new(false));
+        let upgraded = is_upgraded.clone();
+        let configure = move |node, config: &mut Config| {
+            if node == 1 && !upgraded.get() {
+                config.memberlist.removal_window = Duration::ZERO;
+            }
+        };
+        let mut cluster = three_nodes().configure(configure).start();
+        fill(&cluster);
+        remove(&cluster);
+        assert_repair_has_ended(&cluster);
+        add(&cluster, 1, "one", "removed");
+        add(&cluster, 1, "two", "deleted");
+        assert_settles_on(&cluster, &["kept", "removed", "deleted"]);
+
+        cluster.cut(&[2], &[0, 1]);
+        is_upgraded.set(true);
+        restart(&mut cluster, 1);
+        remove(&cluster);
+        cluster.heal();
+        assert_settles_on(&cluster, &["kept"]);
+        assert_repair_has_ended(&cluster);
+    }
+
+    #[test]
+    fn the_window_holds_while_gossip_is_mirrored_and_ends_with_a_rollback() {
+        let file = RuntimeFile::new(&runtime("memberlist", true));
+        let mut cluster = with_two_stores(&file);
+        fill(&cluster);
+        cluster.pause(2);
+        cluster.advance(2 * MINUTE);
+        remove(&cluster);
+        restart(&mut cluster, 1);
+        cluster.resume(2);
+        assert_settles_on(&cluster, &["kept"]);
+
+        switch(&cluster, &file, "central", true);
+        add(&cluster, 0, "one", "kept");
+        add(&cluster, 0, "one", "removed");
+        assert!(short_windows(&cluster, 0).is_empty());
+        switch(&cluster, &file, "memberlist", true);
+        assert_settles_on(&cluster, &["kept", "removed"]);
+    }
+
+    #[test]
+    fn resolving_in_favour_of_the_central_store_overrides_old_removals() {
+        let file = RuntimeFile::new(&runtime("memberlist", true));
+        let cluster = with_two_stores(&file);
+        fill(&cluster);
+        switch(&cluster, &file, "memberlist", false);
+        remove(&cluster);
+
+        for key in ["usage/one", "usage/two"] {
+            cluster.run(cluster.node(1).resolve(key, Keep::Store(central()))).unwrap();
+        }
+        assert_settles_on(&cluster, &["kept", "removed", "deleted"]);
+    }
 }

@@ -73,36 +73,6 @@ async fn three_clusters(select_store: impl Fn(&mut Config) + Send + Sync + 'stat
     fleet
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn roots_separate_clusters_in_memory() {
-    let fleet = three_clusters(|config| config.kv.store = StoreKind::InMemory).await;
-    assert!(fleet.memory.bytes("suite/count").is_some() && fleet.memory.bytes("ab/suite/count").is_some());
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn roots_separate_clusters_in_consul() {
-    let Some(consul) = Consul::start() else { return };
-    let host = consul.host();
-    let fleet = three_clusters(move |config| {
-        config.kv.store = StoreKind::Consul;
-        config.kv.consul.host.clone_from(&host);
-        config.kv.consul.watch_rate_limit = 0.0;
-    });
-    fleet.await.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn roots_separate_clusters_in_etcd() {
-    let Some(etcd) = Etcd::start() else { return };
-    let host = etcd.host();
-    let fleet = three_clusters(move |config| {
-        config.kv.store = StoreKind::Etcd;
-        config.kv.etcd.endpoints = vec![host.clone()];
-    });
-    fleet.await.stop().await;
-}
-
 /// Starts a singleton on one node, and lets it settle. Returns the message if the node refuses.
 fn start_singleton(cluster: &Cluster, number: usize, leases: LeaseStore) -> Result<(), String> {
     let ring = cluster.node(number).ring(RING).unwrap();
@@ -132,4 +102,38 @@ fn gossip_ignores_the_root_and_a_node_with_another_root_refuses_leases() {
     start_singleton(&cluster, 0, store.clone().into()).unwrap();
     let refusal = start_singleton(&cluster, 1, store.into()).unwrap_err();
     assert!(refusal.contains("kv.root"), "{refusal}");
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn roots_separate_clusters_in_memory() {
+        let fleet = three_clusters(|config| config.kv.store = StoreKind::InMemory).await;
+        assert!(fleet.memory.bytes("suite/count").is_some() && fleet.memory.bytes("ab/suite/count").is_some());
+        fleet.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn roots_separate_clusters_in_consul() {
+        let Some(consul) = Consul::start() else { return };
+        let host = consul.host();
+        let fleet = three_clusters(move |config| {
+            config.kv.store = StoreKind::Consul;
+            config.kv.consul.host.clone_from(&host);
+            config.kv.consul.watch_rate_limit = 0.0;
+        });
+        fleet.await.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn roots_separate_clusters_in_etcd() {
+        let Some(etcd) = Etcd::start() else { return };
+        let host = etcd.host();
+        let fleet = three_clusters(move |config| {
+            config.kv.store = StoreKind::Etcd;
+            config.kv.etcd.endpoints = vec![host.clone()];
+        });
+        fleet.await.stop().await;
+    }
 }

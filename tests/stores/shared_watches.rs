@@ -40,26 +40,6 @@ async fn many_watches_of_one_target_cost_the_requests_of_one() {
     assert!(proxy.requests().len() < 30, "{} requests", proxy.requests().len());
 }
 
-#[tokio::test]
-async fn a_further_watch_begins_with_the_latest_write() {
-    let Some(consul) = Consul::start() else { return };
-    let Some(etcd) = Etcd::start() else { return };
-    let options = EtcdOptions { endpoints: vec![etcd.host()], ..EtcdOptions::default() };
-    for store in [open(consul.host()), EtcdStore::new(options, codecs()).unwrap()] {
-        let mut first = store.watch_key("key");
-        assert!(next(&mut first).await.entry.is_none());
-        for number in 0..100 {
-            let text = number.to_string();
-            set(&store, "key", "a", &text).await.unwrap();
-            all_see(&mut [store.watch_key("key")], &text).await;
-        }
-
-        // Those reads have not used up the rate limit of the first watch.
-        store.delete("key").await.unwrap();
-        next_where(&mut first, |change| change.entry.is_none()).await;
-    }
-}
-
 #[test]
 fn a_watch_outlives_the_runtime_of_an_earlier_watch() {
     let Some(consul) = Consul::start() else { return };
@@ -128,4 +108,28 @@ async fn heartbeats_do_not_wait_behind_a_backlog_of_reads() {
     .await;
     readers.shutdown().await;
     fleet.stop().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_further_watch_begins_with_the_latest_write() {
+        let Some(consul) = Consul::start() else { return };
+        let Some(etcd) = Etcd::start() else { return };
+        let options = EtcdOptions { endpoints: vec![etcd.host()], ..EtcdOptions::default() };
+        for store in [open(consul.host()), EtcdStore::new(options, codecs()).unwrap()] {
+            let mut first = store.watch_key("key");
+            assert!(next(&mut first).await.entry.is_none());
+            for number in 0..100 {
+                let text = number.to_string();
+                set(&store, "key", "a", &text).await.unwrap();
+                all_see(&mut [store.watch_key("key")], &text).await;
+            }
+
+            // Those reads have not used up the rate limit of the first watch.
+            store.delete("key").await.unwrap();
+            next_where(&mut first, |change| change.entry.is_none()).await;
+        }
+    }
 }

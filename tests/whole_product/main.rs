@@ -48,44 +48,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-#[test]
-fn seeded_migrations_keep_what_clients_were_told() {
-    let waiting = Mutex::new(replayed().unwrap_or(0..18));
-    let failed = Mutex::new(Vec::new());
-    let totals = Mutex::new(BTreeMap::<String, (usize, usize)>::new());
-    let work = || {
-        for seed in std::iter::from_fn(|| waiting.lock().next()) {
-            let (counts, passed) = catch_unwind(|| run(seed)).unwrap_or_else(|_| {
-                println!("seed {seed} panicked");
-                (BTreeMap::new(), false)
-            });
-            failed.lock().extend((!passed).then_some(seed));
-            let mut totals = totals.lock();
-            for (what, count) in counts {
-                let total = totals.entry(what).or_default();
-                *total = (total.0 + count, total.1 + usize::from(count > 0));
-            }
-        }
-    };
-    std::thread::scope(|scope| {
-        scope.spawn(work);
-        work();
-    });
-    for (what, (count, seeds)) in totals.into_inner() {
-        println!("{count:>9} in {seeds:>4} seeds  {what}");
-    }
-    let failed = failed.into_inner();
-    assert!(failed.is_empty(), "{} seeds failed; replay one with ANNULUS_SEED: {failed:?}", failed.len());
-}
-
-#[test]
-fn a_seed_of_the_migrations_replays_exactly() {
-    replay::check(|seed| {
-        let (_, passed) = run(seed);
-        assert!(passed);
-    });
-}
-
 /// In this seed, the old store is down for as long as the tombstone of a replaced node's claim lives.
 #[test]
 fn a_claim_left_in_the_old_store_does_not_keep_the_stores_unequal() {
@@ -208,4 +170,46 @@ fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     }
     oracle.counts.insert("virtual seconds".into(), world.fleet.cluster.elapsed().as_secs() as usize);
     (oracle.counts.clone(), result.is_ok())
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn seeded_migrations_keep_what_clients_were_told() {
+        let waiting = Mutex::new(replayed().unwrap_or(0..18));
+        let failed = Mutex::new(Vec::new());
+        let totals = Mutex::new(BTreeMap::<String, (usize, usize)>::new());
+        let work = || {
+            for seed in std::iter::from_fn(|| waiting.lock().next()) {
+                let (counts, passed) = catch_unwind(|| run(seed)).unwrap_or_else(|_| {
+                    println!("seed {seed} panicked");
+                    (BTreeMap::new(), false)
+                });
+                failed.lock().extend((!passed).then_some(seed));
+                let mut totals = totals.lock();
+                for (what, count) in counts {
+                    let total = totals.entry(what).or_default();
+                    *total = (total.0 + count, total.1 + usize::from(count > 0));
+                }
+            }
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(work);
+            work();
+        });
+        for (what, (count, seeds)) in totals.into_inner() {
+            println!("{count:>9} in {seeds:>4} seeds  {what}");
+        }
+        let failed = failed.into_inner();
+        assert!(failed.is_empty(), "{} seeds failed; replay one with ANNULUS_SEED: {failed:?}", failed.len());
+    }
+
+    #[test]
+    fn a_seed_of_the_migrations_replays_exactly() {
+        replay::check(|seed| {
+            let (_, passed) = run(seed);
+            assert!(passed);
+        });
+    }
 }

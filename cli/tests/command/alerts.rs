@@ -54,68 +54,6 @@ fn rules(text: &str, mark: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn every_prometheus_rule_is_tested_and_passes_promtool() {
-    let folder = root().join("deploy/prometheus");
-    if !content(&["check", "rules", "--lint=all", "--lint-fatal", "alerts.yaml", "recording.yaml"], &folder) {
-        return;
-    }
-    let tests: Vec<PathBuf> =
-        std::fs::read_dir(folder.join("tests")).unwrap().map(|file| file.unwrap().path()).collect();
-    let arguments: Vec<_> =
-        ["test", "rules"].into_iter().chain(tests.iter().map(|test| test.to_str().unwrap())).collect();
-    content(&arguments, &folder);
-    let cases = deployed("prometheus/tests/alerts.yaml");
-    for (alert, _) in rules(&deployed("prometheus/alerts.yaml"), "alert") {
-        assert!(cases.contains(&format!("alertname=\"{alert}\"")), "no test fires {alert}");
-    }
-    let cases = deployed("prometheus/tests/recording.yaml");
-    for (name, _) in rules(&deployed("prometheus/recording.yaml"), "record") {
-        assert!(cases.contains(&format!("expr: {name}\n")), "no test covers {name}");
-    }
-}
-
-#[test]
-fn generated_rules_work_with_a_custom_job_prefix_and_grouping() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
-    // By default, the command prints the files unchanged.
-    let usual = deploy(PROGRAM, &["rules"]);
-    assert!(usual.starts_with(&deployed("prometheus/alerts.yaml")), "{usual}");
-    for (name, rule) in rules(&deployed("prometheus/recording.yaml"), "record") {
-        assert!(usual.contains(&format!("- record: {name}\n{rule}")), "{name} is missing or differs");
-    }
-    // The rule tests also pass with a different job, prefix and grouping.
-    let other =
-        ["--job", r"prod\.ring|x", "--host-prefix", "my_", "--by", "region,job", "--runbooks", "https://wiki/annulus"];
-    let other = deploy(PROGRAM, &[&["rules"], &other[..]].concat());
-    file("rules.yaml", &other);
-    assert!(
-        !other.contains("namespace, job")
-            && !other.contains("/explain/")
-            && other.contains("https://wiki/annulus#annulusnodedown")
-    );
-    let cases = deployed("prometheus/tests/alerts.yaml").replace("../alerts.yaml", "rules.yaml");
-    let cases = cases
-        .replace("series: '", "series: 'my_")
-        .replace("my_up{", "up{")
-        .replace("job=\"annulus\"", "job=\"prod.ring\"");
-    file("tests.yaml", &cases);
-    content(&["test", "rules", "tests.yaml"], folder.path());
-    // Alerts can group across jobs, but recording rules keep `job` for the dashboards.
-    let across = deploy(PROGRAM, &["rules", "--by", "cluster"]);
-    assert!(
-        across.contains("> count by (cluster) (up{") && across.contains("expr: sum by (cluster, job) (up{"),
-        "{across}"
-    );
-    // The PrometheusRule resource contains the same rules, indented.
-    let resource = deploy(PROGRAM, &["rules", "--prometheus-rule"]);
-    let (head, rules) = resource.split_once("spec:\n").unwrap();
-    assert!(head.contains("kind: PrometheusRule"), "{head}");
-    let rules: String = rules.lines().map(|line| line.strip_prefix("  ").unwrap_or(line).to_owned() + "\n").collect();
-    assert_eq!(rules, usual);
-}
-
-#[test]
 fn every_alert_has_a_runbook_and_every_problem_code_has_an_alert() {
     let books = runbook::read(&page("runbooks.md"));
     let alerts = rules(&deployed("prometheus/alerts.yaml"), "alert");
@@ -211,40 +149,116 @@ fn queries() -> Vec<(String, String)> {
     queries
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn alerts_fire_on_real_faults_and_resolve_with_the_runbook_commands() {
-    let Some(mut watched) = MonitoredFleet::start(PROGRAM, "0.01").await else { return };
+mod slow {
+    use super::*;
 
-    // Inject three faults: kill a node, give another an invalid runtime file, and give a third the wrong cluster label.
-    watched.fleet.host("ingester-5").kill();
-    watched.fleet.host("ingester-4").write("runtime.yaml", "multi_kv_config: { mirror_enabled: ");
-    watched.restart_with("ingester-3", "cluster_label: prod", "cluster_label: prodd").await;
-    let gossip = "AnnulusGossipMembersOutOfSync";
-    for alert in ["AnnulusNodeDown", "AnnulusInstanceUnhealthy", "AnnulusBadRuntimeConfig", gossip] {
-        watched.prometheus.fires(alert).await;
-    }
-
-    // Every dashboard query must now return data.
-    for (panel, query) in queries() {
-        until(&format!("{panel} shows something: {query}"), async || {
-            !watched.prometheus.query(&query).await.is_empty()
-        })
-        .await;
-    }
-    let there = watched.prometheus.names().await;
-    for (user, names) in users() {
-        for name in names {
-            let there = there.contains(&name) || there.contains(&format!("{PREFIX}{name}"));
-            assert!(there, "{user} uses {name}, which no node exports");
+    #[test]
+    fn every_prometheus_rule_is_tested_and_passes_promtool() {
+        let folder = root().join("deploy/prometheus");
+        if !content(&["check", "rules", "--lint=all", "--lint-fatal", "alerts.yaml", "recording.yaml"], &folder) {
+            return;
+        }
+        let tests: Vec<PathBuf> =
+            std::fs::read_dir(folder.join("tests")).unwrap().map(|file| file.unwrap().path()).collect();
+        let arguments: Vec<_> =
+            ["test", "rules"].into_iter().chain(tests.iter().map(|test| test.to_str().unwrap())).collect();
+        content(&arguments, &folder);
+        let cases = deployed("prometheus/tests/alerts.yaml");
+        for (alert, _) in rules(&deployed("prometheus/alerts.yaml"), "alert") {
+            assert!(cases.contains(&format!("alertname=\"{alert}\"")), "no test fires {alert}");
+        }
+        let cases = deployed("prometheus/tests/recording.yaml");
+        for (name, _) in rules(&deployed("prometheus/recording.yaml"), "record") {
+            assert!(cases.contains(&format!("expr: {name}\n")), "no test covers {name}");
         }
     }
 
-    for (alert, host) in [
-        (gossip, "ingester-3"),
-        ("AnnulusBadRuntimeConfig", "ingester-4"),
-        ("AnnulusInstanceUnhealthy", "ingester-1"),
-        ("AnnulusNodeDown", "ingester-5"),
-    ] {
-        watched.cure(alert, host).await;
+    #[test]
+    fn generated_rules_work_with_a_custom_job_prefix_and_grouping() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
+        // By default, the command prints the files unchanged.
+        let usual = deploy(PROGRAM, &["rules"]);
+        assert!(usual.starts_with(&deployed("prometheus/alerts.yaml")), "{usual}");
+        for (name, rule) in rules(&deployed("prometheus/recording.yaml"), "record") {
+            assert!(usual.contains(&format!("- record: {name}\n{rule}")), "{name} is missing or differs");
+        }
+        // The rule tests also pass with a different job, prefix and grouping.
+        let other = [
+            "--job",
+            r"prod\.ring|x",
+            "--host-prefix",
+            "my_",
+            "--by",
+            "region,job",
+            "--runbooks",
+            "https://wiki/annulus",
+        ];
+        let other = deploy(PROGRAM, &[&["rules"], &other[..]].concat());
+        file("rules.yaml", &other);
+        assert!(
+            !other.contains("namespace, job")
+                && !other.contains("/explain/")
+                && other.contains("https://wiki/annulus#annulusnodedown")
+        );
+        let cases = deployed("prometheus/tests/alerts.yaml").replace("../alerts.yaml", "rules.yaml");
+        let cases = cases
+            .replace("series: '", "series: 'my_")
+            .replace("my_up{", "up{")
+            .replace("job=\"annulus\"", "job=\"prod.ring\"");
+        file("tests.yaml", &cases);
+        content(&["test", "rules", "tests.yaml"], folder.path());
+        // Alerts can group across jobs, but recording rules keep `job` for the dashboards.
+        let across = deploy(PROGRAM, &["rules", "--by", "cluster"]);
+        assert!(
+            across.contains("> count by (cluster) (up{") && across.contains("expr: sum by (cluster, job) (up{"),
+            "{across}"
+        );
+        // The PrometheusRule resource contains the same rules, indented.
+        let resource = deploy(PROGRAM, &["rules", "--prometheus-rule"]);
+        let (head, rules) = resource.split_once("spec:\n").unwrap();
+        assert!(head.contains("kind: PrometheusRule"), "{head}");
+        let rules: String =
+            rules.lines().map(|line| line.strip_prefix("  ").unwrap_or(line).to_owned() + "\n").collect();
+        assert_eq!(rules, usual);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn alerts_fire_on_real_faults_and_resolve_with_the_runbook_commands() {
+        let Some(mut watched) = MonitoredFleet::start(PROGRAM, "0.01").await else { return };
+
+        // Inject three faults: kill a node, give another an invalid runtime file, and give a third the wrong cluster
+        // label.
+        watched.fleet.host("ingester-5").kill();
+        watched.fleet.host("ingester-4").write("runtime.yaml", "multi_kv_config: { mirror_enabled: ");
+        watched.restart_with("ingester-3", "cluster_label: prod", "cluster_label: prodd").await;
+        let gossip = "AnnulusGossipMembersOutOfSync";
+        for alert in ["AnnulusNodeDown", "AnnulusInstanceUnhealthy", "AnnulusBadRuntimeConfig", gossip] {
+            watched.prometheus.fires(alert).await;
+        }
+
+        // Every dashboard query must now return data.
+        for (panel, query) in queries() {
+            until(&format!("{panel} shows something: {query}"), async || {
+                !watched.prometheus.query(&query).await.is_empty()
+            })
+            .await;
+        }
+        let there = watched.prometheus.names().await;
+        for (user, names) in users() {
+            for name in names {
+                let there = there.contains(&name) || there.contains(&format!("{PREFIX}{name}"));
+                assert!(there, "{user} uses {name}, which no node exports");
+            }
+        }
+
+        for (alert, host) in [
+            (gossip, "ingester-3"),
+            ("AnnulusBadRuntimeConfig", "ingester-4"),
+            ("AnnulusInstanceUnhealthy", "ingester-1"),
+            ("AnnulusNodeDown", "ingester-5"),
+        ] {
+            watched.cure(alert, host).await;
+        }
     }
 }

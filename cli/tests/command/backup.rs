@@ -100,36 +100,6 @@ async fn restores(app: &Application, readers: &[&Application]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_store_restores_every_type() {
-    let consul = Consul::start();
-    let etcd = Etcd::start();
-    let mut stores = vec![StoreKind::Memberlist, StoreKind::InMemory];
-    stores.extend(consul.is_some().then_some(StoreKind::Consul));
-    stores.extend(etcd.is_some().then_some(StoreKind::Etcd));
-
-    for store in stores {
-        let configure = |config: &mut Config| {
-            config.kv.store = store;
-            config.rings = vec![RingConfig::named("ring")];
-            config.kv.etcd.endpoints = etcd.iter().map(Etcd::host).collect();
-            if let Some(consul) = &consul {
-                config.kv.consul.host = consul.host();
-            }
-        };
-        let app = Application::start("a", configure, with_types).await;
-        restores(&app, &[]).await;
-
-        // A ring that the exporting node does not have is no missing value.
-        if matches!(store, StoreKind::Consul | StoreKind::Etcd) {
-            let other = Application::start("b", |config| config.kv = app.node.config().kv.clone(), with_types).await;
-            assert_eq!(other.export(), app.export());
-            other.node.stop().await;
-        }
-        app.node.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_import_reaches_both_stores_of_a_migration() {
     for [primary, secondary] in [["old", "memberlist"], ["memberlist", "old"]] {
         let network = MemoryNetwork::new();
@@ -289,17 +259,6 @@ async fn entries_that_the_node_cannot_decode_keep_their_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_near_the_size_limit_is_restored() {
-    let app = single(|builder| builder).await;
-    let text = "x".repeat((16 << 20) - 100);
-    app.update("text/a", |map: &mut LwwMap<String>| map.insert(app.node.now(), "x", text.clone())).await;
-    let backup = app.export();
-    app.run("kv delete text/a", 0, &[]);
-    app.import(&backup, "", 0, &["1 key added"]);
-    assert!(app.node.kv::<LwwMap<String>>("text/").get("a").await.unwrap().unwrap().get("x") == Some(&text));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_version_1_file_is_imported_from_standard_input_with_the_admin_token() {
     let token = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&token, "0123456789abcdef0123456789abcdef").unwrap();
@@ -369,5 +328,51 @@ async fn a_disk_is_exported_without_a_node() {
     for length in [5000, 0] {
         File::options().write(true).open(&disk).unwrap().set_len(length).unwrap();
         old.run(&export, 1, &["cannot export", "values.redb"]);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn every_store_restores_every_type() {
+        let consul = Consul::start();
+        let etcd = Etcd::start();
+        let mut stores = vec![StoreKind::Memberlist, StoreKind::InMemory];
+        stores.extend(consul.is_some().then_some(StoreKind::Consul));
+        stores.extend(etcd.is_some().then_some(StoreKind::Etcd));
+
+        for store in stores {
+            let configure = |config: &mut Config| {
+                config.kv.store = store;
+                config.rings = vec![RingConfig::named("ring")];
+                config.kv.etcd.endpoints = etcd.iter().map(Etcd::host).collect();
+                if let Some(consul) = &consul {
+                    config.kv.consul.host = consul.host();
+                }
+            };
+            let app = Application::start("a", configure, with_types).await;
+            restores(&app, &[]).await;
+
+            // A ring that the exporting node does not have is no missing value.
+            if matches!(store, StoreKind::Consul | StoreKind::Etcd) {
+                let other =
+                    Application::start("b", |config| config.kv = app.node.config().kv.clone(), with_types).await;
+                assert_eq!(other.export(), app.export());
+                other.node.stop().await;
+            }
+            app.node.stop().await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_value_near_the_size_limit_is_restored() {
+        let app = single(|builder| builder).await;
+        let text = "x".repeat((16 << 20) - 100);
+        app.update("text/a", |map: &mut LwwMap<String>| map.insert(app.node.now(), "x", text.clone())).await;
+        let backup = app.export();
+        app.run("kv delete text/a", 0, &[]);
+        app.import(&backup, "", 0, &["1 key added"]);
+        assert!(app.node.kv::<LwwMap<String>>("text/").get("a").await.unwrap().unwrap().get("x") == Some(&text));
     }
 }

@@ -74,22 +74,6 @@ async fn migrating_to(store: &'static str) -> (Node, impl Fn(&str) -> String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_command_retires_a_store_that_holds_leases() {
-    let (node, run) = migrating_to("postgres").await;
-    let ring = node.rings().remove(0);
-    let _job = Sharding::singleton(&ring, "job", LeaseStore::node(), |_| std::future::pending()).await.unwrap();
-
-    run("migrate flip");
-    for command in ["plan finished", "status", "seal", "finish", "status", "status --output json"] {
-        let text = run(&format!("migrate {command}"));
-        assert!(text.contains("leases of job") && !text.contains("retired"), "{command}: {text}");
-    }
-    run("shards move-leases --to postgres");
-    until("redis is unused", async || run("migrate status").contains("redis is unused, and can be retired")).await;
-    node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_warn_of_values_that_are_not_durable() {
     let (node, run) = migrating_to("memberlist").await;
     let assert_warns = |command: &str| {
@@ -103,4 +87,24 @@ async fn commands_warn_of_values_that_are_not_durable() {
     let commands = ["seal --dry-run", "seal", "seal --no-wait", "finish", "status", "status --output json"];
     commands.into_iter().for_each(assert_warns);
     node.stop().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn no_command_retires_a_store_that_holds_leases() {
+        let (node, run) = migrating_to("postgres").await;
+        let ring = node.rings().remove(0);
+        let _job = Sharding::singleton(&ring, "job", LeaseStore::node(), |_| std::future::pending()).await.unwrap();
+
+        run("migrate flip");
+        for command in ["plan finished", "status", "seal", "finish", "status", "status --output json"] {
+            let text = run(&format!("migrate {command}"));
+            assert!(text.contains("leases of job") && !text.contains("retired"), "{command}: {text}");
+        }
+        run("shards move-leases --to postgres");
+        until("redis is unused", async || run("migrate status").contains("redis is unused, and can be retired")).await;
+        node.stop().await;
+    }
 }

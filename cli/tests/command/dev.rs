@@ -131,13 +131,6 @@ fn rehearse(cluster: &DevCluster, old_store: &str, key: &str) {
     assert_eq!(cluster.json(&format!("kv get {key}"))["value"], value);
 }
 
-#[test]
-fn a_migration_is_rehearsed_in_memory() {
-    let (cluster, _) = DevCluster::start("--migration");
-    rehearse(&cluster, "inmemory", "annulus/kv/settings");
-    assert_eq!(cluster.stop("INT"), Some(0));
-}
-
 /// Rehearses on a server that holds only [`FOREIGN_KEY`]. `keys` lists all keys on the server.
 fn rehearse_on_server(store: &str, address: &str, keys: impl Fn() -> Vec<String>) {
     let (cluster, overview) = DevCluster::start(&format!("--{store} {address}"));
@@ -154,28 +147,6 @@ fn rehearse_on_server(store: &str, address: &str, keys: impl Fn() -> Vec<String>
     assert_eq!(foreign, [FOREIGN_KEY]);
     assert_eq!(cluster.stop("TERM"), Some(0));
     assert_eq!(keys(), [FOREIGN_KEY]);
-}
-
-#[test]
-fn a_migration_is_rehearsed_on_consul_and_its_keys_are_removed() {
-    let Some(consul) = Consul::start() else { return };
-    consul.request("PUT", &format!("/v1/kv/{FOREIGN_KEY}"), b"foreign");
-    rehearse_on_server("consul", &consul.url(), || {
-        let response = consul.request("GET", "/v1/kv/?keys", b"");
-        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
-    });
-    assert!(consul.request("GET", &format!("/v1/kv/{FOREIGN_KEY}?raw"), b"").ends_with("foreign"));
-}
-
-#[test]
-fn a_migration_is_rehearsed_on_etcd_and_its_keys_are_removed() {
-    let Some(etcd) = Etcd::start() else { return };
-    etcd.put(FOREIGN_KEY, b"foreign");
-    rehearse_on_server("etcd", &etcd.host(), || {
-        let all = etcd.call("/v3/kv/range", &json!({ "key": "AA==", "range_end": "AA==", "keys_only": true }));
-        column(&all["kvs"], "key").iter().map(|key| String::from_utf8(BASE64.decode(key).unwrap()).unwrap()).collect()
-    });
-    assert_eq!(etcd.bytes(FOREIGN_KEY).unwrap().0, b"foreign");
 }
 
 #[test]
@@ -213,4 +184,40 @@ fn bad_input_is_reported_and_leaves_no_files() {
     }
     assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0);
     assert_fails(&annulus("dev").env("TMPDIR", temporary.path().join("missing")).output().unwrap(), 1, "TMPDIR");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_migration_is_rehearsed_in_memory() {
+        let (cluster, _) = DevCluster::start("--migration");
+        rehearse(&cluster, "inmemory", "annulus/kv/settings");
+        assert_eq!(cluster.stop("INT"), Some(0));
+    }
+
+    #[test]
+    fn a_migration_is_rehearsed_on_consul_and_its_keys_are_removed() {
+        let Some(consul) = Consul::start() else { return };
+        consul.request("PUT", &format!("/v1/kv/{FOREIGN_KEY}"), b"foreign");
+        rehearse_on_server("consul", &consul.url(), || {
+            let response = consul.request("GET", "/v1/kv/?keys", b"");
+            serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+        });
+        assert!(consul.request("GET", &format!("/v1/kv/{FOREIGN_KEY}?raw"), b"").ends_with("foreign"));
+    }
+
+    #[test]
+    fn a_migration_is_rehearsed_on_etcd_and_its_keys_are_removed() {
+        let Some(etcd) = Etcd::start() else { return };
+        etcd.put(FOREIGN_KEY, b"foreign");
+        rehearse_on_server("etcd", &etcd.host(), || {
+            let all = etcd.call("/v3/kv/range", &json!({ "key": "AA==", "range_end": "AA==", "keys_only": true }));
+            column(&all["kvs"], "key")
+                .iter()
+                .map(|key| String::from_utf8(BASE64.decode(key).unwrap()).unwrap())
+                .collect()
+        });
+        assert_eq!(etcd.bytes(FOREIGN_KEY).unwrap().0, b"foreign");
+    }
 }

@@ -81,51 +81,6 @@ fn assert_known(program: Program, key: &str, flag: &str, kind: &str) {
     }
 }
 
-#[test]
-fn every_dskit_setting_is_converted_or_reported() {
-    let read = |name: &str| fs::read_to_string(data().join(name)).unwrap();
-    let mut count = 0;
-    for line in read("keys.tsv").lines() {
-        let [block, key, flag, kind] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
-        count += 1;
-        // Find the setting's path and flag in Loki, which exposes every one of these settings.
-        let (path, flag) = match block {
-            "kvstore" => {
-                let flag = if ["store", "prefix"].contains(&flag) { format!("ring.{flag}") } else { flag.to_owned() };
-                ("ingester.lifecycler.ring.kvstore", flag)
-            }
-            "lifecycler" => ("ingester.lifecycler", flag.to_owned()),
-            block => (block, flag.to_owned()),
-        };
-        let key = if key.is_empty() { String::new() } else { format!("{path}.{key}") };
-        assert_known(Program::Loki, &key, &flag, kind);
-    }
-    for line in read("rings.tsv").lines() {
-        let [program, path, keys] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
-        for key in keys.split(' ') {
-            count += 1;
-            let (key, kind) = key.split_once(':').unwrap();
-            assert_known(program.parse().unwrap(), &format!("{path}.{key}"), "", kind);
-        }
-    }
-    assert!(count > 250, "only {count} settings were checked");
-}
-
-/// The list of settings matches dskit's.
-#[test]
-fn checked_in_settings_list_matches_dskit() {
-    let Some(program) = go::build("dskit-keys", "dskit-keys", &[]) else {
-        return skip_or_fail("Go is not installed, so interop/ cannot be built");
-    };
-    let path = data().join("keys.tsv");
-    let printed = text(&Command::new(program).output().unwrap());
-    if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
-        fs::write(&path, &printed).unwrap();
-    }
-    let found = fs::read_to_string(&path).unwrap();
-    assert_eq!(found, printed, "run this test with ANNULUS_WRITE_DOCS=1 to write {}", path.display());
-}
-
 /// Starts a node from a converted file, overriding only the addresses.
 async fn start(yaml: &Path, name: &str, seeds: &[&DskitPeer], consul: &Consul) -> Node {
     let loader = Config::loader().file(yaml).expand_env_from([("HOSTNAME", name)]);
@@ -137,55 +92,6 @@ async fn start(yaml: &Path, name: &str, seeds: &[&DskitPeer], consul: &Consul) -
     let loaded = loader.set(format!("kv.consul.host={}", consul.host())).load();
     let config = loaded.unwrap_or_else(|error| panic!("{name}: {error}\n{}", fs::read_to_string(yaml).unwrap())).config;
     Node::builder(config).start().await.unwrap_or_else(|error| panic!("{name}: {error}"))
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn upstream_example_configs_convert_and_run_alongside_dskit() {
-    let Some(consul) = Consul::start() else { return };
-    let mut files: Vec<PathBuf> = fs::read_dir(data()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    files.retain(|file| ["yaml", "txt"].contains(&file.extension().unwrap().to_str().unwrap()));
-    files.sort();
-    assert!(files.len() >= 10, "{files:?}");
-    let directory = tempfile::tempdir().unwrap();
-    let mut peers = BTreeMap::<String, DskitPeer>::new();
-    let mut nodes = Vec::new();
-    for file in &files {
-        let name = file.file_stem().unwrap().to_str().unwrap().to_owned();
-        let program = name.split('-').next().unwrap();
-        let output = annulus(&["config", "convert", "--from", program]).arg(file).output().unwrap();
-        assert!(!String::from_utf8_lossy(&output.stderr).contains("still to do"), "{name} has problems: {output:?}");
-        let yaml = directory.path().join(format!("{name}.yaml"));
-        fs::write(&yaml, text(&output)).unwrap();
-        // Start one dskit cluster per label in the files.
-        let loaded = Config::loader().file(&yaml).expand_env_from([("HOSTNAME", &name)]).load().unwrap().config;
-        let label = loaded.memberlist.cluster_label.clone();
-        if !loaded.memberlist.join_members.is_empty() && !peers.contains_key(&label) {
-            let Some(peer) = DskitPeer::start(&[&format!("-memberlist.cluster-label={label}")]).await else { return };
-            peers.insert(label.clone(), peer);
-        }
-        let seeds: Vec<&DskitPeer> = if loaded.memberlist.join_members.is_empty() {
-            Vec::new()
-        } else {
-            peers.get(&label).into_iter().collect()
-        };
-        nodes.push((label, start(&yaml, &name, &seeds, &consul).await, !seeds.is_empty()));
-    }
-    for (label, node, joins) in &nodes {
-        let state = |ring: &RingHandle| ring.snapshot().instance(node.id()).map(|one| one.state);
-        let states = || node.rings().iter().map(state).collect::<Vec<_>>();
-        let active = async || states().iter().all(|state| *state == Some(InstanceState::Active));
-        until_with_state(&format!("{} is in all of its rings", node.id()), states, active).await;
-        let Some(peer) = peers.get(label).filter(|_| *joins) else { continue };
-        let key = format!("{}{}", node.config().kv.prefix, node.config().rings[0].key);
-        let seen = || (node.problems(), key.clone());
-        until_with_state(&format!("dskit has {} in its ring", node.id()), seen, async || {
-            peer.ring(&key).await.get(node.id()).is_some_and(|one| one.state == "ACTIVE")
-        })
-        .await;
-    }
-    for (_, node, _) in nodes {
-        node.stop().await;
-    }
 }
 
 #[test]
@@ -247,5 +153,109 @@ fn config_convert_reads_a_config_url() {
     ] {
         let (_, output) = convert_url("mimir", "/config", status, &body);
         assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn every_dskit_setting_is_converted_or_reported() {
+        let read = |name: &str| fs::read_to_string(data().join(name)).unwrap();
+        let mut count = 0;
+        for line in read("keys.tsv").lines() {
+            let [block, key, flag, kind] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
+            count += 1;
+            // Find the setting's path and flag in Loki, which exposes every one of these settings.
+            let (path, flag) = match block {
+                "kvstore" => {
+                    let flag =
+                        if ["store", "prefix"].contains(&flag) { format!("ring.{flag}") } else { flag.to_owned() };
+                    ("ingester.lifecycler.ring.kvstore", flag)
+                }
+                "lifecycler" => ("ingester.lifecycler", flag.to_owned()),
+                block => (block, flag.to_owned()),
+            };
+            let key = if key.is_empty() { String::new() } else { format!("{path}.{key}") };
+            assert_known(Program::Loki, &key, &flag, kind);
+        }
+        for line in read("rings.tsv").lines() {
+            let [program, path, keys] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
+            for key in keys.split(' ') {
+                count += 1;
+                let (key, kind) = key.split_once(':').unwrap();
+                assert_known(program.parse().unwrap(), &format!("{path}.{key}"), "", kind);
+            }
+        }
+        assert!(count > 250, "only {count} settings were checked");
+    }
+
+    /// The list of settings matches dskit's.
+    #[test]
+    fn checked_in_settings_list_matches_dskit() {
+        let Some(program) = go::build("dskit-keys", "dskit-keys", &[]) else {
+            return skip_or_fail("Go is not installed, so interop/ cannot be built");
+        };
+        let path = data().join("keys.tsv");
+        let printed = text(&Command::new(program).output().unwrap());
+        if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
+            fs::write(&path, &printed).unwrap();
+        }
+        let found = fs::read_to_string(&path).unwrap();
+        assert_eq!(found, printed, "run this test with ANNULUS_WRITE_DOCS=1 to write {}", path.display());
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn upstream_example_configs_convert_and_run_alongside_dskit() {
+        let Some(consul) = Consul::start() else { return };
+        let mut files: Vec<PathBuf> = fs::read_dir(data()).unwrap().map(|entry| entry.unwrap().path()).collect();
+        files.retain(|file| ["yaml", "txt"].contains(&file.extension().unwrap().to_str().unwrap()));
+        files.sort();
+        assert!(files.len() >= 10, "{files:?}");
+        let directory = tempfile::tempdir().unwrap();
+        let mut peers = BTreeMap::<String, DskitPeer>::new();
+        let mut nodes = Vec::new();
+        for file in &files {
+            let name = file.file_stem().unwrap().to_str().unwrap().to_owned();
+            let program = name.split('-').next().unwrap();
+            let output = annulus(&["config", "convert", "--from", program]).arg(file).output().unwrap();
+            assert!(
+                !String::from_utf8_lossy(&output.stderr).contains("still to do"),
+                "{name} has problems: {output:?}"
+            );
+            let yaml = directory.path().join(format!("{name}.yaml"));
+            fs::write(&yaml, text(&output)).unwrap();
+            // Start one dskit cluster per label in the files.
+            let loaded = Config::loader().file(&yaml).expand_env_from([("HOSTNAME", &name)]).load().unwrap().config;
+            let label = loaded.memberlist.cluster_label.clone();
+            if !loaded.memberlist.join_members.is_empty() && !peers.contains_key(&label) {
+                let Some(peer) = DskitPeer::start(&[&format!("-memberlist.cluster-label={label}")]).await else {
+                    return;
+                };
+                peers.insert(label.clone(), peer);
+            }
+            let seeds: Vec<&DskitPeer> = if loaded.memberlist.join_members.is_empty() {
+                Vec::new()
+            } else {
+                peers.get(&label).into_iter().collect()
+            };
+            nodes.push((label, start(&yaml, &name, &seeds, &consul).await, !seeds.is_empty()));
+        }
+        for (label, node, joins) in &nodes {
+            let state = |ring: &RingHandle| ring.snapshot().instance(node.id()).map(|one| one.state);
+            let states = || node.rings().iter().map(state).collect::<Vec<_>>();
+            let active = async || states().iter().all(|state| *state == Some(InstanceState::Active));
+            until_with_state(&format!("{} is in all of its rings", node.id()), states, active).await;
+            let Some(peer) = peers.get(label).filter(|_| *joins) else { continue };
+            let key = format!("{}{}", node.config().kv.prefix, node.config().rings[0].key);
+            let seen = || (node.problems(), key.clone());
+            until_with_state(&format!("dskit has {} in its ring", node.id()), seen, async || {
+                peer.ring(&key).await.get(node.id()).is_some_and(|one| one.state == "ACTIVE")
+            })
+            .await;
+        }
+        for (_, node, _) in nodes {
+            node.stop().await;
+        }
     }
 }

@@ -200,51 +200,59 @@ async fn an_observer_lists_keys_but_does_not_resolve_them() {
     stores.node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn preflight_and_dry_runs_compare_the_stores_like_the_step() {
-    let stores = Stores::start(|config| {
-        config.migration.enabled = true;
-        config.memberlist.bind_addr = vec!["127.0.0.1".parse().unwrap()];
-        config.memberlist.bind_port = 0;
-    })
-    .await;
-    let run = |command: &str, code| {
-        stores.migrate(&format!("{command} --token-file {}", stores.token.path().display()), code).concat()
-    };
-    assert!(run("plan", 0).contains("data: 0 keys, 0 B\nwhether the data fits new in total is unknown"));
-    run("flip", 0);
-    until("every gate is open", async || stores.node.preflight().unwrap().safe).await;
-    assert!(run("preflight", 0).contains("the way back to old"));
-    until("the node has reported its gates", async || !run("seal --dry-run", 0).contains("is blocked")).await;
-    run("seal --dry-run --exit-code", 0);
-    run("rollback --dry-run --exit-code", 0);
-    run("seal --exit-code", 2);
-    run("rollback", 0);
-    until("every gate is open", async || stores.node.preflight().unwrap().safe).await;
-    assert!(!run("abort --dry-run", 0).contains("is blocked"));
-    stores.put(NEW, "map/a", "x").await;
-    for (command, code, gate) in [
-        ("preflight", 1, "[parity: closed]"),
-        ("flip --dry-run", 0, "[parity: closed]"),
-        ("abort --dry-run", 0, "[leftovers: closed]"),
-        ("abort", 1, "not aborted: leftovers"),
-    ] {
-        let text = run(command, code);
-        assert!(text.contains(gate) && text.contains("map/a"), "{command}: {text}");
-    }
-    let page = annulus_testkit::http_client().build().unwrap().get(format!("{}/migration", stores.url));
-    let page = page.header("accept", "text/html").send().await.unwrap().text().await.unwrap();
-    assert_eq!(page.matches("<strong>parity</strong>").count(), 2, "in the guided panel and among the gates: {page}");
-    for command in ["preflight", "flip --dry-run", "flip"] {
-        let text = run(&format!("{command} --override parity=test --override agreement=test"), 0);
-        assert!(!text.contains("is blocked"), "{command}: {text}");
-    }
+mod slow {
+    use super::*;
 
-    stores.put(OLD, "map/b", "x").await;
-    stores.migrate("parity", 1);
-    until("the rollback is blocked", async || run("rollback --dry-run", 0).contains("is blocked")).await;
-    run("rollback --dry-run --exit-code", 1);
-    run("rollback --dry-run --exit-code --override rollback=test", 0);
-    run("seal --dry-run --exit-code", 1);
-    stores.node.stop().await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn preflight_and_dry_runs_compare_the_stores_like_the_step() {
+        let stores = Stores::start(|config| {
+            config.migration.enabled = true;
+            config.memberlist.bind_addr = vec!["127.0.0.1".parse().unwrap()];
+            config.memberlist.bind_port = 0;
+        })
+        .await;
+        let run = |command: &str, code| {
+            stores.migrate(&format!("{command} --token-file {}", stores.token.path().display()), code).concat()
+        };
+        assert!(run("plan", 0).contains("data: 0 keys, 0 B\nwhether the data fits new in total is unknown"));
+        run("flip", 0);
+        until("every gate is open", async || stores.node.preflight().unwrap().safe).await;
+        assert!(run("preflight", 0).contains("the way back to old"));
+        until("the node has reported its gates", async || !run("seal --dry-run", 0).contains("is blocked")).await;
+        run("seal --dry-run --exit-code", 0);
+        run("rollback --dry-run --exit-code", 0);
+        run("seal --exit-code", 2);
+        run("rollback", 0);
+        until("every gate is open", async || stores.node.preflight().unwrap().safe).await;
+        assert!(!run("abort --dry-run", 0).contains("is blocked"));
+        stores.put(NEW, "map/a", "x").await;
+        for (command, code, gate) in [
+            ("preflight", 1, "[parity: closed]"),
+            ("flip --dry-run", 0, "[parity: closed]"),
+            ("abort --dry-run", 0, "[leftovers: closed]"),
+            ("abort", 1, "not aborted: leftovers"),
+        ] {
+            let text = run(command, code);
+            assert!(text.contains(gate) && text.contains("map/a"), "{command}: {text}");
+        }
+        let page = annulus_testkit::http_client().build().unwrap().get(format!("{}/migration", stores.url));
+        let page = page.header("accept", "text/html").send().await.unwrap().text().await.unwrap();
+        assert_eq!(
+            page.matches("<strong>parity</strong>").count(),
+            2,
+            "in the guided panel and among the gates: {page}"
+        );
+        for command in ["preflight", "flip --dry-run", "flip"] {
+            let text = run(&format!("{command} --override parity=test --override agreement=test"), 0);
+            assert!(!text.contains("is blocked"), "{command}: {text}");
+        }
+
+        stores.put(OLD, "map/b", "x").await;
+        stores.migrate("parity", 1);
+        until("the rollback is blocked", async || run("rollback --dry-run", 0).contains("is blocked")).await;
+        run("rollback --dry-run --exit-code", 1);
+        run("rollback --dry-run --exit-code --override rollback=test", 0);
+        run("seal --dry-run --exit-code", 1);
+        stores.node.stop().await;
+    }
 }

@@ -488,76 +488,6 @@ fn parity_and_preflight_of_one_node_exit_1_until_the_stores_are_equal() {
     );
 }
 
-/// Takes 30 seconds, because parity counts only after it has held for ten seconds.
-#[test]
-fn migrate_commands_drive_a_guided_migration_and_log_each_step() {
-    let config = format!(
-        "{GOOD}kv: {{ store: multi, multi: {{ primary: inmemory, secondary: memberlist }} }}\nmigration: {{ enabled: true, steady_for: 1s }}\n"
-    );
-    let agent = Agent::start(&config);
-    agent.eventually(&["migrate", "plan", "--output", "json"], |plan| plan["blockers"] == json!([]));
-    let planned = agent.text(&["migrate", "flip", "--dry-run"]);
-    assert!(planned.contains("wired → dual → shadow → flipped") && planned.contains("n1"), "{planned}");
-    assert!(
-        planned.contains("has not changed for 1s") && planned.contains("Set rings[].tokens_file_path"),
-        "{planned}"
-    );
-    assert_eq!(planned, agent.text(&["migrate", "plan"]));
-    assert!(agent.text(&["migrate", "flip", "--dry-run", "--canary", "5%"]).contains("canaries, which flip first: n1"));
-    let plan = agent.json(&["migrate", "plan"]);
-    assert_eq!(plan["next_steps"], json!(["annulus migrate mirror"]));
-    let watched = ["--canary", "5%", "--soak", "10m", "--check", "true", "--check-for", "1m"];
-    let watched = agent.json(&[&["migrate", "flip", "--dry-run"][..], &watched].concat());
-    assert_eq!(watched["takes_s"], plan["takes_s"].as_u64().unwrap() + 660);
-    let too_early = agent.ask(&["migrate", "rollback", "--dry-run"]);
-    assert_ends(&too_early, 1, &[]);
-    assert!(text_of(&too_early).contains("the target stage cannot be reached"));
-    let refused = agent.ask(&["migrate", "flip", "--canary", "zone=nowhere"]);
-    assert_ends(&refused, 1, &["no node is in zone nowhere"]);
-    let flipped = agent.text(&["migrate", "flip", "--reason", "it is time", "--canary", "5%", "--soak", "1s"]);
-    // The command polls, so it may miss short-lived states. The log has every step.
-    for part in [
-        "shadow → flipped: n1 first",
-        "all nodes are at flipped",
-        "next: annulus migrate seal\nor: annulus migrate rollback",
-    ] {
-        assert!(flipped.contains(part), "{flipped}");
-    }
-    assert_eq!(agent.json(&["migrate", "status"])["primary"], "memberlist");
-    // A failing check prevents the flip, and one that fails later rolls it back. With a passing check, the flip stays.
-    let refused = agent.ask(&["migrate", "flip", "--check", "echo no such program; false"]);
-    assert_ends(&refused, 1, &["nothing was changed: the check already fails", "no such program"]);
-    let folder = TempDir::new().unwrap();
-    let later =
-        format!("mkdir {} 2> /dev/null || {{ echo many errors; false; }}", folder.path().join("first").display());
-    let checked = agent.ask(&["migrate", "flip", "--check", &later]);
-    assert_ends(&checked, 1, &["the check failed, rolling back", "many errors"]);
-    assert_eq!(agent.json(&["migrate", "status"])["primary"], "inmemory");
-    agent.text(&["migrate", "flip", "--check", "true", "--check-for", "1s"]);
-    assert_eq!(agent.json(&["migrate", "status"])["primary"], "memberlist");
-    assert_ends(&agent.ask(&["migrate", "finish"]), 1, &["annulus migrate seal"]);
-    let status = agent.text(&["migrate", "status"]);
-    assert!(status.contains("flipped: both stores are written, the new one is read"), "{status}");
-    agent.text(&["migrate", "seal"]);
-    assert_ends(&agent.ask(&["migrate", "rollback"]), 1, &["cannot roll back: the fleet is at sealed"]);
-    // A finished migration shows its end time and remaining steps, and no warning about a stale old store.
-    let says = |parts: &[&str]| {
-        let status = agent.text(&["migrate", "status"]);
-        assert!(parts.iter().all(|part| status.contains(part)), "{status}");
-        assert!(["STALE", "closed gate", "last error"].iter().all(|alarm| !status.contains(alarm)), "{status}");
-    };
-    says(&["sealed since 20", "rollback is no longer possible", "left to do", "annulus migrate finish"]);
-    agent.text(&["migrate", "finish"]);
-    says(&["finished since 20", "the migration is over", "kv.store: memberlist"]);
-    assert_eq!(agent.json(&["migrate", "status"])["guided"]["over"], true);
-    let log = lines_of(&agent.text(&["migrate", "log", "--verify"])).join("\n");
-    let steps = ["n1 wired → dual done in", "n1 shadow → flipped done in", "flipped → shadow"];
-    for part in steps.into_iter().chain([", n1 first: it is time", "many errors"]) {
-        assert!(log.contains(part), "{part:?} is not in\n{log}");
-    }
-    assert!(agent.json(&["migrate", "log"])["epochs"][0]["previous"].is_string());
-}
-
 #[tokio::test]
 async fn a_waiting_flip_shows_a_countdown_and_the_node_rejects_a_strict_seal() {
     let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
@@ -585,42 +515,6 @@ async fn a_waiting_flip_shows_a_countdown_and_the_node_rejects_a_strict_seal() {
     }
 }
 
-#[test]
-fn migrate_at_waits_until_its_time_and_dry_run_lists_blockers_unless_overridden() {
-    let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
-    let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 1h }}\n"));
-    assert_ends(&agent.ask(&["migrate", "backfill", "--at", "2020-01-01T00:00:00Z"]), 1, &["--at is in the past"]);
-    for when in [&["--at", "2999-01-01T00:00:00Z"][..], &["--dry-run"]] {
-        let wrong = |what: &[&str]| agent.ask(&[&["migrate", "flip"], when, what].concat());
-        assert_ends(&wrong(&["--canary", "n7"]), 1, &["no live node is named n7"]);
-        assert_ends(&wrong(&["--override", "sise=why"]), 1, &["there is no gate sise"]);
-    }
-    let at = std::time::SystemTime::now() + Duration::from_secs(5);
-    let begun = agent.ask(&["migrate", "backfill", "--no-wait", "--at", &humantime::format_rfc3339(at).to_string()]);
-    assert_ends(&begun, 0, &["begins in"]);
-    assert_eq!(agent.json(&["migrate", "watch"])["epoch"]["stage"], "shadow");
-    let decided = agent.json(&["migrate", "log"])["epochs"][0]["unix_ms"].as_u64().unwrap();
-    assert!(std::time::UNIX_EPOCH + Duration::from_millis(decided + 100) >= at);
-
-    let objects = |plan: &Value| plan["objections"]["n1"]["steady"].is_object();
-    let is_only_steady =
-        |said: &Value| matches!(&said["blockers"].as_array().unwrap()[..], [one] if one["gate"] == "steady");
-    agent.eventually(&["migrate", "plan", "--output", "json"], |plan| objects(plan) && is_only_steady(plan));
-    for (command, code) in [(&["flip", "--dry-run"][..], 0), (&["preflight"][..], 1)] {
-        let blocked = agent.ask(&[&["migrate"], command, &["--output", "json"]].concat());
-        assert!(blocked.status.code() == Some(code) && is_only_steady(&json_of(&blocked)), "{blocked:?}");
-    }
-    assert!(!objects(&agent.json(&["migrate", "flip", "--dry-run", "--override", "steady=a test"])));
-    assert!(!objects(&agent.json(&["migrate", "abort", "--dry-run"])));
-    let plan = agent.json(&["migrate", "plan"]);
-    // One instance of four tokens, with a heartbeat every 15 seconds.
-    assert_eq!((&plan["bytes"], &plan["bytes_per_s"], &plan["owners_moved"]), (&json!(100), &json!(6), &json!(0.0)));
-    for command in ["status", "parity", "preflight", "log"] {
-        let said = json_of(&agent.ask(&["migrate", command, "--output", "json"]));
-        assert_eq!(said["next_steps"], json!(["annulus migrate flip", "annulus migrate abort"]), "{command}");
-    }
-}
-
 /// Queries from ring and gossip dashboards, written as conditions that hold for a healthy member of five.
 const DASHBOARD_QUERIES: [&str; 12] = [
     r#"ring_members{state="ACTIVE"} == 5"#,
@@ -636,44 +530,6 @@ const DASHBOARD_QUERIES: [&str; 12] = [
     "rate(memberlist_client_received_broadcasts_bytes_total[1m]) > 0",
     "rate(memberlist_tcp_transport_packets_sent_total[1m]) > 0",
 ];
-
-/// Takes ten seconds or more, because Prometheus discovers new targets every five seconds and a rate needs two scrapes.
-#[tokio::test]
-async fn a_real_prometheus_answers_the_same_queries_for_four_agents_and_a_member_of_dskit() {
-    let Some(prometheus) = Prometheus::start("ingester", "groups: []").await else { return };
-    let key = format!("-key={RING_KEY}");
-    let Some(peer) = DskitPeer::start(&["-id=theirs", "-tokens=4", "-all-metrics", &key]).await else { return };
-    let joins = format!("bind_port: 0, transport: tcp, join_members: ['{}']", peer.gossip());
-    let config =
-        GOOD.replace("bind_port: 0", &joins).replace("num_tokens", "key: ring, heartbeat_period: 1s, num_tokens");
-    let agents = ["n1", "n2", "n3", "n4"].map(|id| Agent::start(&config.replace("n1", id)));
-    let ours = agents.iter().map(|agent| agent.url.trim_start_matches("http://").to_owned());
-    let target = |address: String| Target { instance: address.clone(), namespace: "shop".to_owned(), address };
-    prometheus.scrape(&ours.chain([peer.http().to_string()]).map(target).collect::<Vec<_>>());
-    for query in DASHBOARD_QUERIES {
-        let by_member = format!("count by (instance) ({query})");
-        let all_have_it = wait_until(DEADLINE, async || prometheus.query(&by_member).await.len() == 5).await;
-        assert!(all_have_it, "{query}, with dskit at {}: {:?}", peer.http(), prometheus.query(query).await);
-    }
-}
-
-/// Takes half a minute: a check has to fail three times, five seconds apart.
-#[tokio::test]
-async fn prometheus_check_query_blocks_or_rolls_back_a_flip() {
-    let Some(prometheus) = Prometheus::start("annulus", "groups: []").await else { return };
-    let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
-    let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 0s }}\n"));
-    let address = agent.url.trim_start_matches("http://").to_owned();
-    prometheus.scrape(&[Target { instance: "n1".to_owned(), namespace: "shop".to_owned(), address }]);
-    let flip = |query: &str| agent.ask(&["migrate", "flip", "--prometheus", prometheus.url(), "--check-query", query]);
-    assert_ends(&flip("rate("), 1, &["nothing was changed", "Prometheus rejected the query"]);
-    assert_ends(&flip("1 + 1"), 1, &["nothing was changed", "not a Prometheus instant vector"]);
-    assert_ends(&flip("vector(7) > 5"), 1, &["nothing was changed", "1 series, such as 7"]);
-    // The check passes until the node has flipped.
-    let flipped = flip(r#"multikv_primary_store{store="memberlist"} == 1"#);
-    assert_ends(&flipped, 1, &["the check failed, rolling back", "multikv_primary_store"]);
-    assert_eq!(agent.json(&["migrate", "status"])["primary"], "inmemory");
-}
 
 #[test]
 fn a_node_with_one_store_has_neither_parity_nor_preflight_nor_a_log() {
@@ -1046,4 +902,161 @@ fn help_lists_commands_and_nested_subcommands() {
         assert!(commands.contains(&known.to_owned()), "{known:?} is not in {commands:?}");
     }
     assert!(!commands.iter().any(|command| command.ends_with("help")), "{commands:?}");
+}
+
+mod slow {
+    use super::*;
+
+    /// Takes 30 seconds, because parity counts only after it has held for ten seconds.
+    #[test]
+    fn migrate_commands_drive_a_guided_migration_and_log_each_step() {
+        let config = format!(
+            "{GOOD}kv: {{ store: multi, multi: {{ primary: inmemory, secondary: memberlist }} }}\nmigration: {{ enabled: true, steady_for: 1s }}\n"
+        );
+        let agent = Agent::start(&config);
+        agent.eventually(&["migrate", "plan", "--output", "json"], |plan| plan["blockers"] == json!([]));
+        let planned = agent.text(&["migrate", "flip", "--dry-run"]);
+        assert!(planned.contains("wired → dual → shadow → flipped") && planned.contains("n1"), "{planned}");
+        assert!(
+            planned.contains("has not changed for 1s") && planned.contains("Set rings[].tokens_file_path"),
+            "{planned}"
+        );
+        assert_eq!(planned, agent.text(&["migrate", "plan"]));
+        assert!(
+            agent.text(&["migrate", "flip", "--dry-run", "--canary", "5%"]).contains("canaries, which flip first: n1")
+        );
+        let plan = agent.json(&["migrate", "plan"]);
+        assert_eq!(plan["next_steps"], json!(["annulus migrate mirror"]));
+        let watched = ["--canary", "5%", "--soak", "10m", "--check", "true", "--check-for", "1m"];
+        let watched = agent.json(&[&["migrate", "flip", "--dry-run"][..], &watched].concat());
+        assert_eq!(watched["takes_s"], plan["takes_s"].as_u64().unwrap() + 660);
+        let too_early = agent.ask(&["migrate", "rollback", "--dry-run"]);
+        assert_ends(&too_early, 1, &[]);
+        assert!(text_of(&too_early).contains("the target stage cannot be reached"));
+        let refused = agent.ask(&["migrate", "flip", "--canary", "zone=nowhere"]);
+        assert_ends(&refused, 1, &["no node is in zone nowhere"]);
+        let flipped = agent.text(&["migrate", "flip", "--reason", "it is time", "--canary", "5%", "--soak", "1s"]);
+        // The command polls, so it may miss short-lived states. The log has every step.
+        for part in [
+            "shadow → flipped: n1 first",
+            "all nodes are at flipped",
+            "next: annulus migrate seal\nor: annulus migrate rollback",
+        ] {
+            assert!(flipped.contains(part), "{flipped}");
+        }
+        assert_eq!(agent.json(&["migrate", "status"])["primary"], "memberlist");
+        // A failing check prevents the flip, and one that fails later rolls it back. With a passing check, the flip
+        // stays.
+        let refused = agent.ask(&["migrate", "flip", "--check", "echo no such program; false"]);
+        assert_ends(&refused, 1, &["nothing was changed: the check already fails", "no such program"]);
+        let folder = TempDir::new().unwrap();
+        let later =
+            format!("mkdir {} 2> /dev/null || {{ echo many errors; false; }}", folder.path().join("first").display());
+        let checked = agent.ask(&["migrate", "flip", "--check", &later]);
+        assert_ends(&checked, 1, &["the check failed, rolling back", "many errors"]);
+        assert_eq!(agent.json(&["migrate", "status"])["primary"], "inmemory");
+        agent.text(&["migrate", "flip", "--check", "true", "--check-for", "1s"]);
+        assert_eq!(agent.json(&["migrate", "status"])["primary"], "memberlist");
+        assert_ends(&agent.ask(&["migrate", "finish"]), 1, &["annulus migrate seal"]);
+        let status = agent.text(&["migrate", "status"]);
+        assert!(status.contains("flipped: both stores are written, the new one is read"), "{status}");
+        agent.text(&["migrate", "seal"]);
+        assert_ends(&agent.ask(&["migrate", "rollback"]), 1, &["cannot roll back: the fleet is at sealed"]);
+        // A finished migration shows its end time and remaining steps, and no warning about a stale old store.
+        let says = |parts: &[&str]| {
+            let status = agent.text(&["migrate", "status"]);
+            assert!(parts.iter().all(|part| status.contains(part)), "{status}");
+            assert!(["STALE", "closed gate", "last error"].iter().all(|alarm| !status.contains(alarm)), "{status}");
+        };
+        says(&["sealed since 20", "rollback is no longer possible", "left to do", "annulus migrate finish"]);
+        agent.text(&["migrate", "finish"]);
+        says(&["finished since 20", "the migration is over", "kv.store: memberlist"]);
+        assert_eq!(agent.json(&["migrate", "status"])["guided"]["over"], true);
+        let log = lines_of(&agent.text(&["migrate", "log", "--verify"])).join("\n");
+        let steps = ["n1 wired → dual done in", "n1 shadow → flipped done in", "flipped → shadow"];
+        for part in steps.into_iter().chain([", n1 first: it is time", "many errors"]) {
+            assert!(log.contains(part), "{part:?} is not in\n{log}");
+        }
+        assert!(agent.json(&["migrate", "log"])["epochs"][0]["previous"].is_string());
+    }
+
+    #[test]
+    fn migrate_at_waits_until_its_time_and_dry_run_lists_blockers_unless_overridden() {
+        let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
+        let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 1h }}\n"));
+        assert_ends(&agent.ask(&["migrate", "backfill", "--at", "2020-01-01T00:00:00Z"]), 1, &["--at is in the past"]);
+        for when in [&["--at", "2999-01-01T00:00:00Z"][..], &["--dry-run"]] {
+            let wrong = |what: &[&str]| agent.ask(&[&["migrate", "flip"], when, what].concat());
+            assert_ends(&wrong(&["--canary", "n7"]), 1, &["no live node is named n7"]);
+            assert_ends(&wrong(&["--override", "sise=why"]), 1, &["there is no gate sise"]);
+        }
+        let at = std::time::SystemTime::now() + Duration::from_secs(5);
+        let begun =
+            agent.ask(&["migrate", "backfill", "--no-wait", "--at", &humantime::format_rfc3339(at).to_string()]);
+        assert_ends(&begun, 0, &["begins in"]);
+        assert_eq!(agent.json(&["migrate", "watch"])["epoch"]["stage"], "shadow");
+        let decided = agent.json(&["migrate", "log"])["epochs"][0]["unix_ms"].as_u64().unwrap();
+        assert!(std::time::UNIX_EPOCH + Duration::from_millis(decided + 100) >= at);
+
+        let objects = |plan: &Value| plan["objections"]["n1"]["steady"].is_object();
+        let is_only_steady =
+            |said: &Value| matches!(&said["blockers"].as_array().unwrap()[..], [one] if one["gate"] == "steady");
+        agent.eventually(&["migrate", "plan", "--output", "json"], |plan| objects(plan) && is_only_steady(plan));
+        for (command, code) in [(&["flip", "--dry-run"][..], 0), (&["preflight"][..], 1)] {
+            let blocked = agent.ask(&[&["migrate"], command, &["--output", "json"]].concat());
+            assert!(blocked.status.code() == Some(code) && is_only_steady(&json_of(&blocked)), "{blocked:?}");
+        }
+        assert!(!objects(&agent.json(&["migrate", "flip", "--dry-run", "--override", "steady=a test"])));
+        assert!(!objects(&agent.json(&["migrate", "abort", "--dry-run"])));
+        let plan = agent.json(&["migrate", "plan"]);
+        // One instance of four tokens, with a heartbeat every 15 seconds.
+        assert_eq!(
+            (&plan["bytes"], &plan["bytes_per_s"], &plan["owners_moved"]),
+            (&json!(100), &json!(6), &json!(0.0))
+        );
+        for command in ["status", "parity", "preflight", "log"] {
+            let said = json_of(&agent.ask(&["migrate", command, "--output", "json"]));
+            assert_eq!(said["next_steps"], json!(["annulus migrate flip", "annulus migrate abort"]), "{command}");
+        }
+    }
+
+    /// Takes ten seconds or more, because Prometheus discovers new targets every five seconds and a rate needs two
+    /// scrapes.
+    #[tokio::test]
+    async fn a_real_prometheus_answers_the_same_queries_for_four_agents_and_a_member_of_dskit() {
+        let Some(prometheus) = Prometheus::start("ingester", "groups: []").await else { return };
+        let key = format!("-key={RING_KEY}");
+        let Some(peer) = DskitPeer::start(&["-id=theirs", "-tokens=4", "-all-metrics", &key]).await else { return };
+        let joins = format!("bind_port: 0, transport: tcp, join_members: ['{}']", peer.gossip());
+        let config =
+            GOOD.replace("bind_port: 0", &joins).replace("num_tokens", "key: ring, heartbeat_period: 1s, num_tokens");
+        let agents = ["n1", "n2", "n3", "n4"].map(|id| Agent::start(&config.replace("n1", id)));
+        let ours = agents.iter().map(|agent| agent.url.trim_start_matches("http://").to_owned());
+        let target = |address: String| Target { instance: address.clone(), namespace: "shop".to_owned(), address };
+        prometheus.scrape(&ours.chain([peer.http().to_string()]).map(target).collect::<Vec<_>>());
+        for query in DASHBOARD_QUERIES {
+            let by_member = format!("count by (instance) ({query})");
+            let all_have_it = wait_until(DEADLINE, async || prometheus.query(&by_member).await.len() == 5).await;
+            assert!(all_have_it, "{query}, with dskit at {}: {:?}", peer.http(), prometheus.query(query).await);
+        }
+    }
+
+    /// Takes half a minute: a check has to fail three times, five seconds apart.
+    #[tokio::test]
+    async fn prometheus_check_query_blocks_or_rolls_back_a_flip() {
+        let Some(prometheus) = Prometheus::start("annulus", "groups: []").await else { return };
+        let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
+        let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 0s }}\n"));
+        let address = agent.url.trim_start_matches("http://").to_owned();
+        prometheus.scrape(&[Target { instance: "n1".to_owned(), namespace: "shop".to_owned(), address }]);
+        let flip =
+            |query: &str| agent.ask(&["migrate", "flip", "--prometheus", prometheus.url(), "--check-query", query]);
+        assert_ends(&flip("rate("), 1, &["nothing was changed", "Prometheus rejected the query"]);
+        assert_ends(&flip("1 + 1"), 1, &["nothing was changed", "not a Prometheus instant vector"]);
+        assert_ends(&flip("vector(7) > 5"), 1, &["nothing was changed", "1 series, such as 7"]);
+        // The check passes until the node has flipped.
+        let flipped = flip(r#"multikv_primary_store{store="memberlist"} == 1"#);
+        assert_ends(&flipped, 1, &["the check failed, rolling back", "multikv_primary_store"]);
+        assert_eq!(agent.json(&["migrate", "status"])["primary"], "inmemory");
+    }
 }

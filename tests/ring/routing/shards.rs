@@ -109,45 +109,6 @@ fn only_the_shard_owner_serves_whatever_the_hop_count() {
 }
 
 #[test]
-fn scaling_under_load_fails_no_request_and_loses_no_update() {
-    let database = Database::default();
-    let mut cluster = start_cluster(&database);
-    cluster.delay(&[0, 1, 2, 3, 4], &[0, 1, 2, 3, 4], Duration::from_millis(15));
-    let stop = Rc::new(Cell::new(false));
-    let start_client = |client: usize| {
-        let host = cluster.host(client % 3);
-        let stop = stop.clone();
-        cluster.spawn(client % 3, async move {
-            let mut count = 0;
-            while !stop.get() {
-                let path = format!("/users/{client}-{count}");
-                let (status, body) = call(&host, host.address(), "POST", &path, 0).await;
-                assert_eq!(status, 200, "{body}");
-                count += 1;
-            }
-            count
-        })
-    };
-    let clients: Vec<_> = (0..6).map(start_client).collect();
-
-    let added = [cluster.add(), cluster.add()];
-    settle(&cluster);
-    assert!((0..100).any(|user| owner(&cluster, 0, &user.to_string()) == "node-4"));
-    for number in added {
-        assert_eq!(cluster.leave(number), Vec::<String>::new());
-    }
-    settle(&cluster);
-
-    stop.set(true);
-    let acknowledged: u64 = clients.into_iter().map(|client| cluster.run(client).unwrap()).sum();
-    for number in 0..3 {
-        cluster.leave(number);
-    }
-    assert!(acknowledged > 300, "{acknowledged}");
-    assert_eq!(database.lock().values().sum::<u64>(), acknowledged);
-}
-
-#[test]
 fn request_for_a_dead_owner_waits_for_the_successor() {
     let mut cluster = start_cluster(&Database::default());
     let users = (0..100).map(|user: u32| user.to_string());
@@ -223,4 +184,47 @@ async fn actix_web_middleware_follows_shards_that_move() {
     a.0.leave().await;
     assert_eq!(database.lock().values().sum::<u64>(), count + 1);
     tokio::join!(a.3.stop(false), b.3.stop(false));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn scaling_under_load_fails_no_request_and_loses_no_update() {
+        let database = Database::default();
+        let mut cluster = start_cluster(&database);
+        cluster.delay(&[0, 1, 2, 3, 4], &[0, 1, 2, 3, 4], Duration::from_millis(15));
+        let stop = Rc::new(Cell::new(false));
+        let start_client = |client: usize| {
+            let host = cluster.host(client % 3);
+            let stop = stop.clone();
+            cluster.spawn(client % 3, async move {
+                let mut count = 0;
+                while !stop.get() {
+                    let path = format!("/users/{client}-{count}");
+                    let (status, body) = call(&host, host.address(), "POST", &path, 0).await;
+                    assert_eq!(status, 200, "{body}");
+                    count += 1;
+                }
+                count
+            })
+        };
+        let clients: Vec<_> = (0..6).map(start_client).collect();
+
+        let added = [cluster.add(), cluster.add()];
+        settle(&cluster);
+        assert!((0..100).any(|user| owner(&cluster, 0, &user.to_string()) == "node-4"));
+        for number in added {
+            assert_eq!(cluster.leave(number), Vec::<String>::new());
+        }
+        settle(&cluster);
+
+        stop.set(true);
+        let acknowledged: u64 = clients.into_iter().map(|client| cluster.run(client).unwrap()).sum();
+        for number in 0..3 {
+            cluster.leave(number);
+        }
+        assert!(acknowledged > 300, "{acknowledged}");
+        assert_eq!(database.lock().values().sum::<u64>(), acknowledged);
+    }
 }

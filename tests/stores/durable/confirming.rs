@@ -7,26 +7,6 @@ use annulus_testkit::{api_request, page};
 use super::*;
 
 #[test]
-fn a_change_survives_on_any_one_disk_that_confirmed_it() {
-    for survivor in ALL {
-        let mut fleet = Fleet::new(3);
-        fleet.fill();
-        fleet.remove();
-        fleet.add(0, "one", "new");
-        for key in ["one", "two"] {
-            assert_eq!(fleet.confirm(0, key, 3).unwrap(), ["node-0", "node-1", "node-2"]);
-        }
-        fleet.kill(ALL);
-
-        for lost in ALL.iter().filter(|node| *node != survivor) {
-            std::fs::remove_file(fleet.file(*lost)).unwrap();
-        }
-        fleet.start(ALL);
-        fleet.assert_entries(&["kept", "new"]);
-    }
-}
-
-#[test]
 fn a_retry_that_changes_nothing_still_waits_for_the_disks() {
     let mut fleet = Fleet::new(2);
     fleet.cut(&[0], &[1]);
@@ -84,62 +64,6 @@ fn on_disks(fleet: &Fleet) -> bool {
 }
 
 #[test]
-fn a_confirmed_removal_survives_its_node_even_if_the_write_had_not_reached_it() {
-    for confirm in [in_memory, on_disks] {
-        for has_key in [false, true] {
-            let mut fleet = Fleet::new(3);
-            if has_key {
-                fleet.add(2, "one", "kept");
-                fleet.advance(MINUTE);
-            }
-            fleet.cut(&[2], &[0, 1]);
-            fleet.add(0, "one", "kept");
-            fleet.add(0, "one", "removed");
-            fleet.confirm(0, "one", 2).unwrap();
-            fleet.advance(SECOND / 2);
-
-            remove_absent(&fleet, 2, "one", "removed");
-            assert!(!confirm(&fleet), "no peer can be reached");
-            fleet.heal();
-            assert!(confirm(&fleet));
-            fleet.kill(&[2]);
-            fleet.advance(MINUTE);
-            fleet.assert_entries(&["kept"]);
-        }
-    }
-}
-
-#[test]
-fn a_confirmed_removal_survives_restarts_while_only_a_failed_member_has_the_key() {
-    for confirm in [in_memory, on_disks] {
-        for was_deleted in [false, true] {
-            // Before the failure is noticed, and after the fleet has become stable without the member.
-            for pause in [SECOND / 2, 2 * MINUTE] {
-                let mut fleet = Fleet::new(3);
-                if was_deleted {
-                    fleet.run(fleet.kv(0).delete("one")).unwrap();
-                }
-                fleet.advance(MINUTE);
-                fleet.cut(&[0], &[1, 2]);
-                fleet.add(0, "one", "kept");
-                fleet.add(0, "one", "removed");
-                fleet.confirm(0, "one", 1).unwrap();
-                fleet.kill(&[0]);
-                fleet.heal();
-                fleet.advance(pause);
-
-                remove_absent(&fleet, 2, "one", "removed");
-                assert!(confirm(&fleet));
-                fleet.advance(5 * SECOND);
-                fleet.kill(&[1, 2]);
-                fleet.start(ALL);
-                fleet.assert_entries(&["kept"]);
-            }
-        }
-    }
-}
-
-#[test]
 fn a_put_returns_the_version_of_the_key_that_its_confirmation_created() {
     let mut fleet = Fleet::new(3);
     fleet.kill(&[0]);
@@ -170,4 +94,84 @@ fn a_removal_from_a_key_that_no_node_has_is_confirmed_and_creates_no_key() {
 
     fleet.advance(MINUTE);
     assert!(ALL.iter().all(|node| fleet.run(fleet.kv(*node).list()).unwrap().is_empty()));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_change_survives_on_any_one_disk_that_confirmed_it() {
+        for survivor in ALL {
+            let mut fleet = Fleet::new(3);
+            fleet.fill();
+            fleet.remove();
+            fleet.add(0, "one", "new");
+            for key in ["one", "two"] {
+                assert_eq!(fleet.confirm(0, key, 3).unwrap(), ["node-0", "node-1", "node-2"]);
+            }
+            fleet.kill(ALL);
+
+            for lost in ALL.iter().filter(|node| *node != survivor) {
+                std::fs::remove_file(fleet.file(*lost)).unwrap();
+            }
+            fleet.start(ALL);
+            fleet.assert_entries(&["kept", "new"]);
+        }
+    }
+
+    #[test]
+    fn a_confirmed_removal_survives_its_node_even_if_the_write_had_not_reached_it() {
+        for confirm in [in_memory, on_disks] {
+            for has_key in [false, true] {
+                let mut fleet = Fleet::new(3);
+                if has_key {
+                    fleet.add(2, "one", "kept");
+                    fleet.advance(MINUTE);
+                }
+                fleet.cut(&[2], &[0, 1]);
+                fleet.add(0, "one", "kept");
+                fleet.add(0, "one", "removed");
+                fleet.confirm(0, "one", 2).unwrap();
+                fleet.advance(SECOND / 2);
+
+                remove_absent(&fleet, 2, "one", "removed");
+                assert!(!confirm(&fleet), "no peer can be reached");
+                fleet.heal();
+                assert!(confirm(&fleet));
+                fleet.kill(&[2]);
+                fleet.advance(MINUTE);
+                fleet.assert_entries(&["kept"]);
+            }
+        }
+    }
+
+    #[test]
+    fn a_confirmed_removal_survives_restarts_while_only_a_failed_member_has_the_key() {
+        for confirm in [in_memory, on_disks] {
+            for was_deleted in [false, true] {
+                // Before the failure is noticed, and after the fleet has become stable without the member.
+                for pause in [SECOND / 2, 2 * MINUTE] {
+                    let mut fleet = Fleet::new(3);
+                    if was_deleted {
+                        fleet.run(fleet.kv(0).delete("one")).unwrap();
+                    }
+                    fleet.advance(MINUTE);
+                    fleet.cut(&[0], &[1, 2]);
+                    fleet.add(0, "one", "kept");
+                    fleet.add(0, "one", "removed");
+                    fleet.confirm(0, "one", 1).unwrap();
+                    fleet.kill(&[0]);
+                    fleet.heal();
+                    fleet.advance(pause);
+
+                    remove_absent(&fleet, 2, "one", "removed");
+                    assert!(confirm(&fleet));
+                    fleet.advance(5 * SECOND);
+                    fleet.kill(&[1, 2]);
+                    fleet.start(ALL);
+                    fleet.assert_entries(&["kept"]);
+                }
+            }
+        }
+    }
 }

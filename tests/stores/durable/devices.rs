@@ -131,31 +131,6 @@ fn the_device_detects_missing_syncs() {
     assert!((0..10).any(loses_changes));
 }
 
-/// Release 0.1.3 did not sync a new length before the commit that needed it.
-#[test]
-fn a_file_that_is_too_short_for_its_last_commit_keeps_the_earlier_ones() {
-    let with_short_file = |operations| {
-        let mut fleet = Fleet::new(1);
-        fleet.fill();
-        let len = fs::metadata(fleet.file(0)).unwrap().len();
-        fleet.device.cut_power_after(operations);
-        fleet.add(0, "large", &"x".repeat(1 << 20));
-        fleet.advance(SECOND);
-        fleet.kill(&[0]);
-        let has_commit = keys_in(&fleet.file(0)).len() == 3;
-        fs::File::options().write(true).open(fleet.file(0)).unwrap().set_len(len).unwrap();
-        has_commit.then_some(fleet)
-    };
-    let mut fleet = (0..50).find_map(with_short_file).unwrap();
-    assert_eq!(keys_in(&fleet.file(0)), ["app/one", "app/two"]);
-
-    let short = fs::read(fleet.file(0)).unwrap();
-    fleet.device.reboot();
-    fs::write(fleet.file(0), short).unwrap();
-    fleet.start(&[0]);
-    fleet.assert_entries(FILLED);
-}
-
 #[test]
 fn after_a_failed_sync_a_full_disk_confirms_nothing_and_keeps_its_file() {
     let mut fleet = Fleet::new(1);
@@ -194,32 +169,62 @@ fn a_disk_that_stays_full_is_tried_less_and_less_often() {
     assert!((5..20).contains(&fleet.device.refused_writes()), "{}", fleet.device.refused_writes());
 }
 
-#[test]
-fn a_damaged_byte_loses_nothing_or_is_reported() {
-    for is_orderly in [false, true] {
-        let mut fleet = Fleet::new(1);
-        fleet.add(0, "one", "first");
-        fleet.confirm(0, "one", 1).unwrap();
-        fleet.add(0, "two", "last");
-        fleet.confirm(0, "two", 1).unwrap();
-        if !is_orderly {
-            fleet.device.cut_power_after(0);
-        }
-        fleet.kill(&[0]);
+mod slow {
+    use super::*;
 
-        let intact = fs::read(fleet.file(0)).unwrap();
-        let copy = fleet.file(0).with_extension("copy");
-        let in_header = (0..320).flat_map(|offset| [0x01, 0xf8].map(|mask| (offset, mask)));
-        let used = (320..intact.len()).filter(|offset| intact[*offset] != 0);
-        for (offset, mask) in in_header.chain(used.step_by(repetitions(7, 1) as usize).map(|offset| (offset, 0x80))) {
-            fs::write(&copy, &intact).unwrap();
-            flip_bits(&copy, offset as u64, mask);
-            let mut keys = Vec::new();
-            let result = annulus::read_disk(&copy, &mut |pair| {
-                keys.push(pair.key);
-                Ok(())
-            });
-            assert!(result.is_err() || keys == ["app/one", "app/two"], "byte {offset}, mask {mask}: {keys:?}");
+    /// Release 0.1.3 did not sync a new length before the commit that needed it.
+    #[test]
+    fn a_file_that_is_too_short_for_its_last_commit_keeps_the_earlier_ones() {
+        let with_short_file = |operations| {
+            let mut fleet = Fleet::new(1);
+            fleet.fill();
+            let len = fs::metadata(fleet.file(0)).unwrap().len();
+            fleet.device.cut_power_after(operations);
+            fleet.add(0, "large", &"x".repeat(1 << 20));
+            fleet.advance(SECOND);
+            fleet.kill(&[0]);
+            let has_commit = keys_in(&fleet.file(0)).len() == 3;
+            fs::File::options().write(true).open(fleet.file(0)).unwrap().set_len(len).unwrap();
+            has_commit.then_some(fleet)
+        };
+        let mut fleet = (0..50).find_map(with_short_file).unwrap();
+        assert_eq!(keys_in(&fleet.file(0)), ["app/one", "app/two"]);
+
+        let short = fs::read(fleet.file(0)).unwrap();
+        fleet.device.reboot();
+        fs::write(fleet.file(0), short).unwrap();
+        fleet.start(&[0]);
+        fleet.assert_entries(FILLED);
+    }
+
+    #[test]
+    fn a_damaged_byte_loses_nothing_or_is_reported() {
+        for is_orderly in [false, true] {
+            let mut fleet = Fleet::new(1);
+            fleet.add(0, "one", "first");
+            fleet.confirm(0, "one", 1).unwrap();
+            fleet.add(0, "two", "last");
+            fleet.confirm(0, "two", 1).unwrap();
+            if !is_orderly {
+                fleet.device.cut_power_after(0);
+            }
+            fleet.kill(&[0]);
+
+            let intact = fs::read(fleet.file(0)).unwrap();
+            let copy = fleet.file(0).with_extension("copy");
+            let in_header = (0..320).flat_map(|offset| [0x01, 0xf8].map(|mask| (offset, mask)));
+            let used = (320..intact.len()).filter(|offset| intact[*offset] != 0);
+            for (offset, mask) in in_header.chain(used.step_by(repetitions(7, 1) as usize).map(|offset| (offset, 0x80)))
+            {
+                fs::write(&copy, &intact).unwrap();
+                flip_bits(&copy, offset as u64, mask);
+                let mut keys = Vec::new();
+                let result = annulus::read_disk(&copy, &mut |pair| {
+                    keys.push(pair.key);
+                    Ok(())
+                });
+                assert!(result.is_err() || keys == ["app/one", "app/two"], "byte {offset}, mask {mask}: {keys:?}");
+            }
         }
     }
 }

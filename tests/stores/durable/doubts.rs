@@ -58,29 +58,6 @@ impl Fleet {
 }
 
 #[test]
-fn a_doubt_outlasts_deploys_power_cuts_and_its_node_and_ends_for_good() {
-    let mut fleet = Fleet::new(3);
-    fleet.fill();
-    fleet.kill(ALL);
-    fs::write(fleet.file(1), "damaged").unwrap();
-    fleet.start(ALL);
-    fleet.assert_doubt(ALL, "disk_set_aside");
-
-    fleet.deploy(ALL);
-    fleet.kill(ALL);
-    fleet.wipe(1);
-    fleet.start(ALL);
-    fleet.assert_doubt(ALL, "disk_set_aside");
-
-    fleet.cluster.leave(2);
-    assert!(fleet.skip(1).contains("node node-1 could not use"));
-    fleet.assert_no_doubt();
-    fleet.kill(&[0, 1]);
-    fleet.start(ALL);
-    fleet.assert_no_doubt();
-}
-
-#[test]
 fn peers_do_not_vouch_for_the_damaged_disk_of_a_node_that_was_cut_off() {
     let mut fleet = Fleet::new(3);
     fleet.fill();
@@ -110,69 +87,6 @@ fn a_stop_on_a_full_disk_raises_a_doubt_unless_it_had_room_again_in_time() {
         fleet.deploy(&[0]);
         if has_room_in_time { fleet.assert_no_doubt() } else { fleet.assert_doubt(&[0], "values_lost") }
     }
-}
-
-#[test]
-fn a_full_disk_leaves_no_doubt_if_a_peer_has_the_changes_in_memory_or_on_its_disk() {
-    for killed in [&[0], ALL] {
-        let mut fleet = Fleet::new(3);
-        fleet.fill();
-        fleet.overflow();
-        fleet.kill(killed);
-        fleet.device.set_full(false);
-        fleet.start(killed);
-        fleet.assert_no_doubt();
-    }
-}
-
-#[test]
-fn old_files_neither_end_nor_hide_a_loss() {
-    for starts_without_disks in [true, false] {
-        let mut fleet = Fleet::new(2);
-        fleet.fill();
-        fleet.configure.replace(|_, config| config.memberlist.durable = false);
-        fleet.deploy(&[0]);
-        fleet.assert_finding("partly_durable", "node-0");
-        fleet.deploy(&[1]);
-        fleet.add(0, "later", "entry");
-        fleet.kill(&[0, 1]);
-
-        if !starts_without_disks {
-            fleet.configure.replace(|_, _| ());
-        }
-        fleet.start(&[0, 1]);
-        fleet.configure.replace(|_, _| ());
-        fleet.deploy(&[0, 1]);
-        fleet.assert_doubt(&[0, 1], "values_lost");
-    }
-}
-
-#[test]
-fn a_disk_from_before_a_restore_is_merged_and_raises_a_doubt() {
-    let mut fleet = Fleet::with(3, |_, config| {
-        config.memberlist.removal_window = 100 * WINDOW;
-        config.memberlist.join_members.truncate(1);
-    });
-    fleet.fill();
-    fleet.kill(ALL);
-    fleet.start(ALL);
-    fleet.cluster.leave(2);
-    fleet.remove();
-    let backup = fleet.export(0).unwrap();
-    fleet.kill(&[0, 1]);
-    fleet.wipe(0);
-    fleet.wipe(1);
-    fleet.advance(10 * SECOND);
-
-    fleet.cluster.restart(0);
-    fleet.cluster.restart(1);
-    assert_eq!(fleet.run(api_request(fleet.node(0), Method::POST, "/api/v1/import", &backup)).0, 200);
-    fleet.deploy(&[0, 1]);
-    fleet.assert_no_doubt();
-    fleet.start(&[2]);
-    fleet.assert_entries(FILLED);
-    fleet.assert_doubt(ALL, "disk_outdated");
-    assert!(!fleet.findings("disk_outdated").contains("node-0"), "its earlier start was harmless");
 }
 
 #[test]
@@ -217,22 +131,6 @@ fn a_minority_exports_nothing_and_new_nodes_do_not_make_it_a_majority() {
 }
 
 #[test]
-fn nodes_that_stopped_early_wait_for_the_last_one_even_beside_a_new_node() {
-    let mut fleet = Fleet::new(3);
-    fleet.fill();
-    for node in ALL {
-        fleet.cluster.leave(*node);
-        fleet.advance(2 * SECOND);
-    }
-    fleet.cluster.restart(0);
-    fleet.cluster.add();
-    fleet.start(&[1]);
-    assert!(fleet.export(0).unwrap_err().contains("only 1 of the 2 members"));
-    fleet.start(&[2]);
-    fleet.assert_no_doubt();
-}
-
-#[test]
 fn a_member_with_an_empty_disk_counts_only_if_a_peer_kept_running() {
     let mut fleet = Fleet::new(2);
     fleet.fill();
@@ -243,19 +141,6 @@ fn a_member_with_an_empty_disk_counts_only_if_a_peer_kept_running() {
         fleet.start(killed);
         assert_eq!(fleet.export(0).is_ok(), killed == [1], "{killed:?}");
     }
-}
-
-#[test]
-fn members_that_left_or_failed_one_at_a_time_do_not_count() {
-    let mut fleet = Fleet::with(4, |_, config| config.memberlist.join_members.truncate(1));
-    fleet.fill();
-    for node in [3, 2] {
-        fleet.kill(&[node]);
-        fleet.advance(2 * MINUTE);
-    }
-    fleet.cluster.leave(1);
-    fleet.deploy(&[0]);
-    fleet.assert_no_doubt();
 }
 
 #[test]
@@ -287,4 +172,123 @@ fn the_time_of_a_complete_export_reaches_all_nodes_and_outlasts_them() {
     fleet.start(&[1]);
     assert_eq!(metric(&fleet, "annulus_values_last_export_timestamp_seconds"), time as f64);
     assert_eq!(metric(&fleet, "annulus_values_file_bytes"), fs::metadata(fleet.file(1)).unwrap().len() as f64);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_doubt_outlasts_deploys_power_cuts_and_its_node_and_ends_for_good() {
+        let mut fleet = Fleet::new(3);
+        fleet.fill();
+        fleet.kill(ALL);
+        fs::write(fleet.file(1), "damaged").unwrap();
+        fleet.start(ALL);
+        fleet.assert_doubt(ALL, "disk_set_aside");
+
+        fleet.deploy(ALL);
+        fleet.kill(ALL);
+        fleet.wipe(1);
+        fleet.start(ALL);
+        fleet.assert_doubt(ALL, "disk_set_aside");
+
+        fleet.cluster.leave(2);
+        assert!(fleet.skip(1).contains("node node-1 could not use"));
+        fleet.assert_no_doubt();
+        fleet.kill(&[0, 1]);
+        fleet.start(ALL);
+        fleet.assert_no_doubt();
+    }
+
+    #[test]
+    fn a_full_disk_leaves_no_doubt_if_a_peer_has_the_changes_in_memory_or_on_its_disk() {
+        for killed in [&[0], ALL] {
+            let mut fleet = Fleet::new(3);
+            fleet.fill();
+            fleet.overflow();
+            fleet.kill(killed);
+            fleet.device.set_full(false);
+            fleet.start(killed);
+            fleet.assert_no_doubt();
+        }
+    }
+
+    #[test]
+    fn old_files_neither_end_nor_hide_a_loss() {
+        for starts_without_disks in [true, false] {
+            let mut fleet = Fleet::new(2);
+            fleet.fill();
+            fleet.configure.replace(|_, config| config.memberlist.durable = false);
+            fleet.deploy(&[0]);
+            fleet.assert_finding("partly_durable", "node-0");
+            fleet.deploy(&[1]);
+            fleet.add(0, "later", "entry");
+            fleet.kill(&[0, 1]);
+
+            if !starts_without_disks {
+                fleet.configure.replace(|_, _| ());
+            }
+            fleet.start(&[0, 1]);
+            fleet.configure.replace(|_, _| ());
+            fleet.deploy(&[0, 1]);
+            fleet.assert_doubt(&[0, 1], "values_lost");
+        }
+    }
+
+    #[test]
+    fn a_disk_from_before_a_restore_is_merged_and_raises_a_doubt() {
+        let mut fleet = Fleet::with(3, |_, config| {
+            config.memberlist.removal_window = 100 * WINDOW;
+            config.memberlist.join_members.truncate(1);
+        });
+        fleet.fill();
+        fleet.kill(ALL);
+        fleet.start(ALL);
+        fleet.cluster.leave(2);
+        fleet.remove();
+        let backup = fleet.export(0).unwrap();
+        fleet.kill(&[0, 1]);
+        fleet.wipe(0);
+        fleet.wipe(1);
+        fleet.advance(10 * SECOND);
+
+        fleet.cluster.restart(0);
+        fleet.cluster.restart(1);
+        assert_eq!(fleet.run(api_request(fleet.node(0), Method::POST, "/api/v1/import", &backup)).0, 200);
+        fleet.deploy(&[0, 1]);
+        fleet.assert_no_doubt();
+        fleet.start(&[2]);
+        fleet.assert_entries(FILLED);
+        fleet.assert_doubt(ALL, "disk_outdated");
+        assert!(!fleet.findings("disk_outdated").contains("node-0"), "its earlier start was harmless");
+    }
+
+    #[test]
+    fn nodes_that_stopped_early_wait_for_the_last_one_even_beside_a_new_node() {
+        let mut fleet = Fleet::new(3);
+        fleet.fill();
+        for node in ALL {
+            fleet.cluster.leave(*node);
+            fleet.advance(2 * SECOND);
+        }
+        fleet.cluster.restart(0);
+        fleet.cluster.add();
+        fleet.start(&[1]);
+        assert!(fleet.export(0).unwrap_err().contains("only 1 of the 2 members"));
+        fleet.start(&[2]);
+        fleet.assert_no_doubt();
+    }
+
+    #[test]
+    fn members_that_left_or_failed_one_at_a_time_do_not_count() {
+        let mut fleet = Fleet::with(4, |_, config| config.memberlist.join_members.truncate(1));
+        fleet.fill();
+        for node in [3, 2] {
+            fleet.kill(&[node]);
+            fleet.advance(2 * MINUTE);
+        }
+        fleet.cluster.leave(1);
+        fleet.deploy(&[0]);
+        fleet.assert_no_doubt();
+    }
 }

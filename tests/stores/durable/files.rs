@@ -6,34 +6,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use super::*;
 
 #[test]
-fn a_damaged_file_is_set_aside_and_the_node_catches_up() {
-    let change_a_value = |bytes: &mut Vec<u8>| {
-        while let Some(at) = bytes.windows(4).position(|window| window == b"kept") {
-            bytes[at] = b'w';
-        }
-    };
-    let damages: [fn(&mut Vec<u8>); 4] =
-        [Vec::clear, |bytes| bytes.truncate(bytes.len() / 2), |bytes| bytes.fill(7), change_a_value];
-
-    let mut fleet = Fleet::new(2);
-    fleet.fill();
-    for (earlier, damage) in damages.into_iter().enumerate() {
-        fleet.kill(&[1]);
-        let mut bytes = fs::read(fleet.file(1)).unwrap();
-        damage(&mut bytes);
-        fs::write(fleet.file(1), bytes).unwrap();
-
-        fleet.start(&[1]);
-        fleet.assert_entries(FILLED);
-        fleet.assert_finding("disk_replaced", fleet.file(1).to_str().unwrap());
-        assert_eq!(fleet.findings("disk_set_aside"), "", "the peer has supplied everything");
-        assert_eq!(fleet.files_set_aside(1).len(), earlier + 1);
-    }
-    fleet.run(fleet.node(1).skip_catch_up());
-    assert_eq!(fleet.findings("disk_"), "");
-}
-
-#[test]
 fn an_unusable_disk_confirms_nothing_and_is_written_again_once_it_works() {
     let mut fleet = Fleet::new(2);
     fleet.fill();
@@ -160,4 +132,36 @@ fn an_older_copy_that_is_written_into_the_open_file_is_set_aside() {
     fleet.kill(&[0]);
     fleet.start(&[0]);
     fleet.assert_entries(&["kept"]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_damaged_file_is_set_aside_and_the_node_catches_up() {
+        let change_a_value = |bytes: &mut Vec<u8>| {
+            while let Some(at) = bytes.windows(4).position(|window| window == b"kept") {
+                bytes[at] = b'w';
+            }
+        };
+        let damages: [fn(&mut Vec<u8>); 4] =
+            [Vec::clear, |bytes| bytes.truncate(bytes.len() / 2), |bytes| bytes.fill(7), change_a_value];
+
+        let mut fleet = Fleet::new(2);
+        fleet.fill();
+        for (earlier, damage) in damages.into_iter().enumerate() {
+            fleet.kill(&[1]);
+            let mut bytes = fs::read(fleet.file(1)).unwrap();
+            damage(&mut bytes);
+            fs::write(fleet.file(1), bytes).unwrap();
+
+            fleet.start(&[1]);
+            fleet.assert_entries(FILLED);
+            fleet.assert_finding("disk_replaced", fleet.file(1).to_str().unwrap());
+            assert_eq!(fleet.findings("disk_set_aside"), "", "the peer has supplied everything");
+            assert_eq!(fleet.files_set_aside(1).len(), earlier + 1);
+        }
+        fleet.run(fleet.node(1).skip_catch_up());
+        assert_eq!(fleet.findings("disk_"), "");
+    }
 }

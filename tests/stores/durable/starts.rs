@@ -7,24 +7,6 @@ use super::*;
 const DAY_MILLIS: i64 = 86_400_000;
 
 #[test]
-fn a_clock_that_is_behind_at_boot_drops_no_removal() {
-    let mut fleet = Fleet::new(3);
-    fleet.fill();
-    fleet.kill(&[2]);
-    fleet.remove();
-    fleet.confirm(0, "two", 2).unwrap();
-    fleet.advance(SECOND);
-    fleet.kill(&[0, 1]);
-
-    ALL.iter().for_each(|node| fleet.skew(*node, -DAY_MILLIS));
-    fleet.start(&[0, 1]);
-    fleet.assert_finding("key_dated_ahead", "app/");
-    fleet.advance(2 * WINDOW);
-    fleet.start(&[2]);
-    fleet.assert_entries(&["kept"]);
-}
-
-#[test]
 fn a_delete_from_a_clock_that_was_ahead_is_loaded() {
     let mut fleet = Fleet::new(1);
     fleet.fill();
@@ -37,57 +19,6 @@ fn a_delete_from_a_clock_that_was_ahead_is_loaded() {
     fleet.assert_entries(&["kept", "removed"]);
     fleet.add(0, "two", "again");
     fleet.assert_entries(&["kept", "removed", "again"]);
-}
-
-#[test]
-fn the_hold_on_removals_outlasts_a_restart() {
-    let mut fleet = Fleet::new(3);
-    fleet.fill();
-    fleet.kill(&[2]);
-    fleet.advance(MINUTE);
-    fleet.remove();
-    fleet.advance(SECOND);
-    fleet.kill(&[0, 1]);
-
-    ALL.iter().for_each(|node| fleet.skew(*node, 14 * DAY_MILLIS));
-    for _ in 0..2 {
-        fleet.start(&[0, 1]);
-        fleet.kill(&[0, 1]);
-    }
-    fleet.start(&[0, 1]);
-    fleet.start(&[2]);
-    fleet.assert_entries(&["kept"]);
-}
-
-#[test]
-fn a_full_store_still_fits_after_the_ring_has_grown() {
-    let configure: [Configure; 2] = [
-        |_, config| config.memberlist.max_bytes = ByteSize(1 << 20),
-        |_, config| {
-            config.memberlist.max_bytes = ByteSize(1 << 20);
-            config.memberlist.durable = false;
-        },
-    ];
-    for configure in configure {
-        let mut fleet = Fleet::with(2, configure);
-        let mut written = 0;
-        for size in [100_000, 5000, 100, 1] {
-            let mut map = Map::new();
-            map.insert(fleet.node(0).now(), "x".repeat(size), 1);
-            while fleet.run(fleet.kv(0).cas(&written.to_string(), |_| Ok(Some(map.clone())))).is_ok() {
-                written += 1;
-            }
-        }
-        fleet.advance(MINUTE);
-
-        fleet.cluster.add();
-        fleet.advance(MINUTE);
-        fleet.kill(&[0]);
-        fleet.start(&[0]);
-        for node in ALL {
-            assert_eq!(fleet.run(fleet.kv(*node).list()).unwrap().len(), written, "{}", fleet.findings(""));
-        }
-    }
 }
 
 #[test]
@@ -129,21 +60,94 @@ fn a_seed_that_restarts_alone_has_the_values_again_within_two_seconds() {
     fleet.assert_entries(FILLED);
 }
 
-#[test]
-fn a_clock_that_is_behind_at_boot_does_not_hide_an_outdated_disk() {
-    let mut fleet = Fleet::new(3);
-    fleet.fill();
-    fleet.cut(&[2], &[0, 1]);
-    fleet.add(2, "only here", "entry");
-    fleet.confirm(2, "only here", 1).unwrap();
-    fleet.kill(&[2]);
-    fleet.heal();
-    fleet.remove();
-    fleet.advance(4 * WINDOW);
+mod slow {
+    use super::*;
 
-    fleet.kill(&[0, 1]);
-    ALL.iter().for_each(|node| fleet.skew(*node, -DAY_MILLIS));
-    fleet.start(&[0, 1]);
-    fleet.start(&[2]);
-    fleet.assert_finding("disk_outdated", "node-2");
+    #[test]
+    fn a_clock_that_is_behind_at_boot_drops_no_removal() {
+        let mut fleet = Fleet::new(3);
+        fleet.fill();
+        fleet.kill(&[2]);
+        fleet.remove();
+        fleet.confirm(0, "two", 2).unwrap();
+        fleet.advance(SECOND);
+        fleet.kill(&[0, 1]);
+
+        ALL.iter().for_each(|node| fleet.skew(*node, -DAY_MILLIS));
+        fleet.start(&[0, 1]);
+        fleet.assert_finding("key_dated_ahead", "app/");
+        fleet.advance(2 * WINDOW);
+        fleet.start(&[2]);
+        fleet.assert_entries(&["kept"]);
+    }
+
+    #[test]
+    fn the_hold_on_removals_outlasts_a_restart() {
+        let mut fleet = Fleet::new(3);
+        fleet.fill();
+        fleet.kill(&[2]);
+        fleet.advance(MINUTE);
+        fleet.remove();
+        fleet.advance(SECOND);
+        fleet.kill(&[0, 1]);
+
+        ALL.iter().for_each(|node| fleet.skew(*node, 14 * DAY_MILLIS));
+        for _ in 0..2 {
+            fleet.start(&[0, 1]);
+            fleet.kill(&[0, 1]);
+        }
+        fleet.start(&[0, 1]);
+        fleet.start(&[2]);
+        fleet.assert_entries(&["kept"]);
+    }
+
+    #[test]
+    fn a_full_store_still_fits_after_the_ring_has_grown() {
+        let configure: [Configure; 2] = [
+            |_, config| config.memberlist.max_bytes = ByteSize(1 << 20),
+            |_, config| {
+                config.memberlist.max_bytes = ByteSize(1 << 20);
+                config.memberlist.durable = false;
+            },
+        ];
+        for configure in configure {
+            let mut fleet = Fleet::with(2, configure);
+            let mut written = 0;
+            for size in [100_000, 5000, 100, 1] {
+                let mut map = Map::new();
+                map.insert(fleet.node(0).now(), "x".repeat(size), 1);
+                while fleet.run(fleet.kv(0).cas(&written.to_string(), |_| Ok(Some(map.clone())))).is_ok() {
+                    written += 1;
+                }
+            }
+            fleet.advance(MINUTE);
+
+            fleet.cluster.add();
+            fleet.advance(MINUTE);
+            fleet.kill(&[0]);
+            fleet.start(&[0]);
+            for node in ALL {
+                assert_eq!(fleet.run(fleet.kv(*node).list()).unwrap().len(), written, "{}", fleet.findings(""));
+            }
+        }
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_at_boot_does_not_hide_an_outdated_disk() {
+        let mut fleet = Fleet::new(3);
+        fleet.fill();
+        fleet.cut(&[2], &[0, 1]);
+        fleet.add(2, "only here", "entry");
+        fleet.confirm(2, "only here", 1).unwrap();
+        fleet.kill(&[2]);
+        fleet.heal();
+        fleet.remove();
+        fleet.advance(4 * WINDOW);
+
+        fleet.kill(&[0, 1]);
+        ALL.iter().for_each(|node| fleet.skew(*node, -DAY_MILLIS));
+        fleet.start(&[0, 1]);
+        fleet.start(&[2]);
+        fleet.assert_finding("disk_outdated", "node-2");
+    }
 }

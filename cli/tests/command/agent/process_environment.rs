@@ -201,58 +201,6 @@ async fn failed_ring_update_on_shutdown_is_reported_and_exits_1() {
 }
 
 #[tokio::test]
-async fn sigusr_and_sighup_do_not_stop_the_agent_and_files_are_reloaded() {
-    let dir = TempDir::new().unwrap();
-    let runtime = dir.path().join("runtime.yaml");
-    let token = dir.path().join("token");
-    fs::write(&runtime, MIRROR).unwrap();
-    fs::write(&token, "one\n").unwrap();
-    fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
-    let set = [
-        "--set".to_owned(),
-        format!("http.admin_token_file={}", token.display()),
-        "--set".to_owned(),
-        format!("runtime_config.file={}", runtime.display()),
-        "--set".to_owned(),
-        "runtime_config.period=1h".to_owned(),
-    ];
-    let arguments: Vec<&str> = set.iter().map(String::as_str).collect();
-    let mut agent = start_agent("n1", Setup { arguments: &arguments, ..Setup::default() }, Stdio::null).await;
-    let write = async |token: &str| {
-        let request = agent.client.put(format!("{}/api/v1/kv/annulus/kv/k", agent.url)).bearer_auth(token);
-        request.body("{}").send().await.unwrap().status().as_u16()
-    };
-    let hash = async || agent.get_json("/runtime_config").await["hash"].as_str().unwrap_or_default().to_owned();
-    assert!(wait_until(DEADLINE, async || !hash().await.is_empty()).await);
-    assert_eq!((write("one").await, write("two").await), (200, 401));
-
-    for signal in ["USR1", "USR2", "HUP"] {
-        agent.child.signal(signal);
-    }
-    let before = hash().await;
-    fs::write(&runtime, "multi_kv_config: { mirror_enabled: false }\n").unwrap();
-    // A byte order mark and CRLF, as Windows editors write.
-    fs::write(&token, "\u{feff}two\r\n").unwrap();
-    agent.child.signal("HUP");
-    assert!(wait_until(DEADLINE, async || hash().await != before).await);
-    assert!(wait_until(DEADLINE, async || (write("one").await, write("two").await) == (401, 200)).await);
-
-    // The agent also rereads the file periodically and checks its mode.
-    assert_eq!(agent.problem("token_file_open_to_others").await, None);
-    fs::write(&token, "three").unwrap();
-    fs::set_permissions(&token, fs::Permissions::from_mode(0o666)).unwrap();
-    assert!(wait_until(DEADLINE, async || (write("two").await, write("three").await) == (401, 200)).await);
-    let told = async || agent.problem("token_file_open_to_others").await.is_some_and(|text| text.contains("0666"));
-    assert!(wait_until(DEADLINE, told).await);
-    fs::remove_file(&token).unwrap();
-    assert!(wait_until(DEADLINE, async || agent.problem("admin_token_unreadable").await.is_some()).await);
-    assert_eq!(write("three").await, 200, "the last good token stays valid");
-
-    agent.child.signal("TERM");
-    assert_eq!(agent.ends_with(), Some(0));
-}
-
-#[tokio::test]
 async fn idle_http_connections_do_not_block_probes() {
     let agent = start_agent("n1", Setup::default(), Stdio::null).await;
     let address = agent.http();
@@ -379,4 +327,60 @@ async fn leave_message_that_reaches_no_peer_is_reported() {
     }
     assert!(report.unfinished.iter().any(|text| text.contains("the network is unreachable")), "{report:?}");
     other.stop().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn sigusr_and_sighup_do_not_stop_the_agent_and_files_are_reloaded() {
+        let dir = TempDir::new().unwrap();
+        let runtime = dir.path().join("runtime.yaml");
+        let token = dir.path().join("token");
+        fs::write(&runtime, MIRROR).unwrap();
+        fs::write(&token, "one\n").unwrap();
+        fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
+        let set = [
+            "--set".to_owned(),
+            format!("http.admin_token_file={}", token.display()),
+            "--set".to_owned(),
+            format!("runtime_config.file={}", runtime.display()),
+            "--set".to_owned(),
+            "runtime_config.period=1h".to_owned(),
+        ];
+        let arguments: Vec<&str> = set.iter().map(String::as_str).collect();
+        let mut agent = start_agent("n1", Setup { arguments: &arguments, ..Setup::default() }, Stdio::null).await;
+        let write = async |token: &str| {
+            let request = agent.client.put(format!("{}/api/v1/kv/annulus/kv/k", agent.url)).bearer_auth(token);
+            request.body("{}").send().await.unwrap().status().as_u16()
+        };
+        let hash = async || agent.get_json("/runtime_config").await["hash"].as_str().unwrap_or_default().to_owned();
+        assert!(wait_until(DEADLINE, async || !hash().await.is_empty()).await);
+        assert_eq!((write("one").await, write("two").await), (200, 401));
+
+        for signal in ["USR1", "USR2", "HUP"] {
+            agent.child.signal(signal);
+        }
+        let before = hash().await;
+        fs::write(&runtime, "multi_kv_config: { mirror_enabled: false }\n").unwrap();
+        // A byte order mark and CRLF, as Windows editors write.
+        fs::write(&token, "\u{feff}two\r\n").unwrap();
+        agent.child.signal("HUP");
+        assert!(wait_until(DEADLINE, async || hash().await != before).await);
+        assert!(wait_until(DEADLINE, async || (write("one").await, write("two").await) == (401, 200)).await);
+
+        // The agent also rereads the file periodically and checks its mode.
+        assert_eq!(agent.problem("token_file_open_to_others").await, None);
+        fs::write(&token, "three").unwrap();
+        fs::set_permissions(&token, fs::Permissions::from_mode(0o666)).unwrap();
+        assert!(wait_until(DEADLINE, async || (write("two").await, write("three").await) == (401, 200)).await);
+        let told = async || agent.problem("token_file_open_to_others").await.is_some_and(|text| text.contains("0666"));
+        assert!(wait_until(DEADLINE, told).await);
+        fs::remove_file(&token).unwrap();
+        assert!(wait_until(DEADLINE, async || agent.problem("admin_token_unreadable").await.is_some()).await);
+        assert_eq!(write("three").await, 200, "the last good token stays valid");
+
+        agent.child.signal("TERM");
+        assert_eq!(agent.ends_with(), Some(0));
+    }
 }

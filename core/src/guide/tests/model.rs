@@ -357,15 +357,6 @@ fn holds(from: Stage, nodes: usize, server: bool, numbers: u64, crashes: u8) {
 }
 
 #[test]
-fn model_keeps_live_nodes_within_one_stage_and_never_deadlocks() {
-    holds(Stage::Dual, 2, true, 3, 1);
-    holds(Stage::Dual, 3, true, 3, 0);
-    holds(Stage::Dual, 2, false, 3, 0);
-    holds(Stage::Shadow, 2, true, 3, 1);
-    holds(Stage::Flipped, 2, true, 3, 1);
-}
-
-#[test]
 #[ignore = "takes minutes and gigabytes: scripts/soak model"]
 fn model_invariants_hold_for_four_nodes_and_longer_migrations() {
     holds(Stage::Dual, 2, true, 4, 1);
@@ -378,18 +369,31 @@ fn model_invariants_hold_for_four_nodes_and_longer_migrations() {
     }
 }
 
-#[test]
-fn model_checker_catches_a_node_following_the_greater_of_two_decisions() {
-    let model = ModelConfig {
-        from: Stage::Dual,
-        nodes: 2,
-        server: false,
-        numbers: 3,
-        crashes: 0,
-        follows_the_greater: true,
-        come_to_rest: Mutex::default(),
-    };
-    let property = "live nodes are one stage apart at most";
-    let checker = model.checker().finish_when(stateright::HasDiscoveries::AllOf([property].into()));
-    assert!(checker.spawn_bfs().join().discovery(property).is_some());
+mod slow {
+    use super::*;
+
+    #[test]
+    fn model_keeps_live_nodes_within_one_stage_and_never_deadlocks() {
+        holds(Stage::Dual, 2, true, 3, 1);
+        holds(Stage::Dual, 3, true, 3, 0);
+        holds(Stage::Dual, 2, false, 3, 0);
+        holds(Stage::Shadow, 2, true, 3, 1);
+        holds(Stage::Flipped, 2, true, 3, 1);
+    }
+
+    #[test]
+    fn model_checker_catches_a_node_following_the_greater_of_two_decisions() {
+        let model = ModelConfig {
+            from: Stage::Dual,
+            nodes: 2,
+            server: false,
+            numbers: 3,
+            crashes: 0,
+            follows_the_greater: true,
+            come_to_rest: Mutex::default(),
+        };
+        let property = "live nodes are one stage apart at most";
+        let checker = model.checker().finish_when(stateright::HasDiscoveries::AllOf([property].into()));
+        assert!(checker.spawn_bfs().join().discovery(property).is_some());
+    }
 }

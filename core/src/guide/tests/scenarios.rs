@@ -323,15 +323,6 @@ fn busy(seed: u64, fault: Fault) -> World {
 }
 
 #[test]
-fn injected_faults_are_detected_in_guided_fleets() {
-    for fault in [Fault::BlindOverwrite, Fault::NoCarryOver, Fault::RemovalByAbsence, Fault::NoFirstValue] {
-        let seed = (0..200).find(|seed| !busy(*seed, fault).violations.is_empty());
-        let seed = seed.unwrap_or_else(|| panic!("{fault:?} was not detected"));
-        assert_eq!(busy(seed, Fault::None).violations, [""; 0], "seed {seed}, without {fault:?}");
-    }
-}
-
-#[test]
 fn mirror_only_after_success_fault_is_detected_in_a_guided_fleet() {
     let oldest_heartbeat = |fault: Fault| {
         let mut world = fleet(7, NODES, fault);
@@ -345,4 +336,17 @@ fn mirror_only_after_success_fault_is_detected_in_a_guided_fleet() {
     };
     assert!(oldest_heartbeat(Fault::None) < secs(40));
     assert!(oldest_heartbeat(Fault::MirrorOnlyAfterSuccess) > secs(100));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn injected_faults_are_detected_in_guided_fleets() {
+        for fault in [Fault::BlindOverwrite, Fault::NoCarryOver, Fault::RemovalByAbsence, Fault::NoFirstValue] {
+            let seed = (0..200).find(|seed| !busy(*seed, fault).violations.is_empty());
+            let seed = seed.unwrap_or_else(|| panic!("{fault:?} was not detected"));
+            assert_eq!(busy(seed, Fault::None).violations, [""; 0], "seed {seed}, without {fault:?}");
+        }
+    }
 }

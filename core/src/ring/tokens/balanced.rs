@@ -136,25 +136,6 @@ mod tests {
     }
 
     #[test]
-    fn ownership_stays_balanced_from_3_to_300_instances() {
-        for (tokens, within) in [(32, 0.2), (128, 0.1)] {
-            let mut rng = SmallRng::seed_from_u64(1);
-            let mut instances = Vec::new();
-            for count in 1..=300 {
-                let newcomer = join(&instances, tokens, &mut rng);
-                instances.push(newcomer);
-                if [3, 10, 30, 100, 300].contains(&count) {
-                    let (least, most) = spread(&instances);
-                    assert!(
-                        1.0 - least < within && most - 1.0 < within,
-                        "{count} of {tokens}: {least:.3} to {most:.3}"
-                    );
-                }
-            }
-        }
-    }
-
-    #[test]
     fn ownership_is_proportional_to_token_count_and_a_join_reduces_imbalance() {
         let mut rng = SmallRng::seed_from_u64(2);
         let mut instances = Vec::new();
@@ -193,5 +174,28 @@ mod tests {
         let tokens = balanced_tokens(50, &[], [&others[..], &[7]], &taken, &mut rng);
         assert_eq!(tokens.len(), 50);
         assert_eq!(balanced_tokens(1, &[], [&[7_u32][..]], &[7].into(), &mut rng).len(), 1);
+    }
+
+    mod slow {
+        use super::*;
+
+        #[test]
+        fn ownership_stays_balanced_from_3_to_300_instances() {
+            for (tokens, within) in [(32, 0.2), (128, 0.1)] {
+                let mut rng = SmallRng::seed_from_u64(1);
+                let mut instances = Vec::new();
+                for count in 1..=300 {
+                    let newcomer = join(&instances, tokens, &mut rng);
+                    instances.push(newcomer);
+                    if [3, 10, 30, 100, 300].contains(&count) {
+                        let (least, most) = spread(&instances);
+                        assert!(
+                            1.0 - least < within && most - 1.0 < within,
+                            "{count} of {tokens}: {least:.3} to {most:.3}"
+                        );
+                    }
+                }
+            }
+        }
     }
 }

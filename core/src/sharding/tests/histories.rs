@@ -141,21 +141,25 @@ fn a_fleet_without_leases_settles_after_all_faults() {
     holds(30, false, Faults::All);
 }
 
-#[test]
-fn the_checker_fails_without_each_safety_rule() {
-    let handoff = [Rule::Settle, Rule::Agreement, Rule::AwaitRelease].map(|rule| (rule, false, Faults::Planned));
-    let leases = [
-        Rule::ClockMargin,
-        Rule::CountFromSend,
-        Rule::WaitOutLease,
-        Rule::RevokeFirst,
-        Rule::ConfirmedGrant,
-        Rule::NewEpoch,
-        Rule::StopBeforeRelease,
-    ];
-    for (rule, leases, faults) in handoff.into_iter().chain(leases.map(|rule| (rule, true, Faults::All))) {
-        let found = (0..1500).find_map(|seed| Some((seed, run(seed, leases, faults, Some(rule)).err()?)));
-        let (seed, error) = found.unwrap_or_else(|| panic!("no history fails without {rule:?}"));
-        println!("without {rule:?}, seed {seed}: {error}");
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_checker_fails_without_each_safety_rule() {
+        let handoff = [Rule::Settle, Rule::Agreement, Rule::AwaitRelease].map(|rule| (rule, false, Faults::Planned));
+        let leases = [
+            Rule::ClockMargin,
+            Rule::CountFromSend,
+            Rule::WaitOutLease,
+            Rule::RevokeFirst,
+            Rule::ConfirmedGrant,
+            Rule::NewEpoch,
+            Rule::StopBeforeRelease,
+        ];
+        for (rule, leases, faults) in handoff.into_iter().chain(leases.map(|rule| (rule, true, Faults::All))) {
+            let found = (0..1500).find_map(|seed| Some((seed, run(seed, leases, faults, Some(rule)).err()?)));
+            let (seed, error) = found.unwrap_or_else(|| panic!("no history fails without {rule:?}"));
+            println!("without {rule:?}, seed {seed}: {error}");
+        }
     }
 }

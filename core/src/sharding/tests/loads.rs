@@ -61,20 +61,6 @@ fn a_singleton_finds_the_one_node_that_can_load_it() {
 }
 
 #[test]
-fn shards_that_fail_everywhere_back_off_and_move_no_other_shard() {
-    for (leases, broken) in [(false, 1), (true, 1), (true, 8), (false, 32)] {
-        let mut world = fleet(2, leases, 32, |_, shard| shard < broken);
-        world.advance(ms(100_000));
-        // The delays are 1, 2, 4, 8, 16, 30 and 30 s.
-        assert_eq!((world.running(), starts(&world)), (32 - broken as usize, 32 + 7 * broken as usize));
-        assert!((0..4).any(|node| world.summary(node).problem.is_some_and(|text| text.contains("no disk"))));
-        repair(&mut world);
-        world.advance(ms(32_000));
-        world.check_settled().unwrap();
-    }
-}
-
-#[test]
 fn a_database_that_is_down_stops_no_running_shard() {
     let mut world = fleet(3, true, 64, |_, _| false);
     world.advance(ms(5000));
@@ -97,4 +83,22 @@ fn the_first_node_to_recover_from_an_outage_keeps_only_its_share() {
         assert!(world.status(0).instances.iter().all(|instance| instance.weight == 1));
     }
     world.check_settled().unwrap();
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn shards_that_fail_everywhere_back_off_and_move_no_other_shard() {
+        for (leases, broken) in [(false, 1), (true, 1), (true, 8), (false, 32)] {
+            let mut world = fleet(2, leases, 32, |_, shard| shard < broken);
+            world.advance(ms(100_000));
+            // The delays are 1, 2, 4, 8, 16, 30 and 30 s.
+            assert_eq!((world.running(), starts(&world)), (32 - broken as usize, 32 + 7 * broken as usize));
+            assert!((0..4).any(|node| world.summary(node).problem.is_some_and(|text| text.contains("no disk"))));
+            repair(&mut world);
+            world.advance(ms(32_000));
+            world.check_settled().unwrap();
+        }
+    }
 }

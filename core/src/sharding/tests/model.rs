@@ -324,12 +324,6 @@ fn holds(order: Order, ticks: u32, faults: u8, stops: u8) {
 }
 
 #[test]
-fn the_lease_protocol_has_one_holder_and_growing_epochs() {
-    holds(Order::Any, 2, 0, 0);
-    holds(Order::Fixed, 4, 1, 1);
-}
-
-#[test]
 #[ignore = "takes minutes: scripts/soak shards"]
 fn the_lease_protocol_holds_with_more_faults() {
     holds(Order::Any, 2, 0, 1);
@@ -352,15 +346,6 @@ fn the_model_checker_fails_without_rules_of_the_protocol() {
 
 fn moving(plan: Plan, removed: Option<Rule>) -> LeaseModel {
     LeaseModel { order: Order::Fixed, ticks: 5, faults: 1, stops: 0, removed, plan }
-}
-
-#[test]
-fn a_move_its_cancellation_and_a_move_back_are_safe_with_one_fault() {
-    for plan in [THERE_AND_BACK, CANCELLED, TWO_OPERATORS] {
-        let checked = moving(plan, None).checker().spawn_dfs().join();
-        println!("SOAK shards model: {} orders, 1 fault: {} states", plan.len(), checked.unique_state_count());
-        checked.assert_properties();
-    }
 }
 
 #[test]
@@ -408,4 +393,23 @@ fn random_walks_through_moves_with_two_faults_are_safe_and_end_in_one_store() {
     }
     println!("SOAK shards model: {count} walks with 2 faults, of which {arrivals} end in the second store");
     assert_total!(arrivals > count / 2, "only {arrivals} walks end in the second store");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_lease_protocol_has_one_holder_and_growing_epochs() {
+        holds(Order::Any, 2, 0, 0);
+        holds(Order::Fixed, 4, 1, 1);
+    }
+
+    #[test]
+    fn a_move_its_cancellation_and_a_move_back_are_safe_with_one_fault() {
+        for plan in [THERE_AND_BACK, CANCELLED, TWO_OPERATORS] {
+            let checked = moving(plan, None).checker().spawn_dfs().join();
+            println!("SOAK shards model: {} orders, 1 fault: {} states", plan.len(), checked.unique_state_count());
+            checked.assert_properties();
+        }
+    }
 }

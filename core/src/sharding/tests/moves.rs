@@ -336,26 +336,6 @@ fn epochs_do_not_restart_after_a_full_stop() {
 }
 
 #[test]
-fn the_checker_fails_without_each_rule_of_a_move() {
-    let stories: [(Story, &[Rule]); 7] = [
-        (calm_moves, &[Rule::Poll, Rule::Translate, Rule::Identity, Rule::SameStore, Rule::Rebind]),
-        (copy_in_the_second_store, &[Rule::Mark]),
-        (old_store_is_wiped_or_off, &[Rule::BothEmpty]),
-        (one_node_has_another_destination, &[Rule::SameDestination]),
-        (store_changes_without_a_move, &[Rule::Witness]),
-        (store_is_empty_after_a_full_stop, &[Rule::Remember]),
-        (fault_at_the_worst_moment, &[Rule::AllTwins, Rule::NeedOld, Rule::NeedTwin, Rule::LoseBoth]),
-    ];
-    for (story, rules) in stories {
-        for &rule in rules {
-            let found = (0..200).find_map(|seed| Some((seed, story(seed, Some(rule)).err()?)));
-            let (seed, error) = found.unwrap_or_else(|| panic!("no history fails without {rule:?}"));
-            println!("without {rule:?}, seed {seed}: {error}");
-        }
-    }
-}
-
-#[test]
 fn a_joining_node_whose_store_has_higher_epochs_stops_no_holder() {
     for seed in seeds(0..10) {
         let mut world = fleet(seed, None, |_| {});
@@ -420,5 +400,29 @@ fn the_records_of_a_move_have_a_pinned_format_and_release_9815a49_refuses_the_cl
         assert_eq!((record.encode(), record.is_closed()), (stored.into_bytes(), shards == 0));
         let released: Released = serde_json::from_slice(&record.encode()).unwrap();
         assert_eq!((released.epochs.len(), released.owners.len()), (shards, shards));
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_checker_fails_without_each_rule_of_a_move() {
+        let stories: [(Story, &[Rule]); 7] = [
+            (calm_moves, &[Rule::Poll, Rule::Translate, Rule::Identity, Rule::SameStore, Rule::Rebind]),
+            (copy_in_the_second_store, &[Rule::Mark]),
+            (old_store_is_wiped_or_off, &[Rule::BothEmpty]),
+            (one_node_has_another_destination, &[Rule::SameDestination]),
+            (store_changes_without_a_move, &[Rule::Witness]),
+            (store_is_empty_after_a_full_stop, &[Rule::Remember]),
+            (fault_at_the_worst_moment, &[Rule::AllTwins, Rule::NeedOld, Rule::NeedTwin, Rule::LoseBoth]),
+        ];
+        for (story, rules) in stories {
+            for &rule in rules {
+                let found = (0..200).find_map(|seed| Some((seed, story(seed, Some(rule)).err()?)));
+                let (seed, error) = found.unwrap_or_else(|| panic!("no history fails without {rule:?}"));
+                println!("without {rule:?}, seed {seed}: {error}");
+            }
+        }
     }
 }

@@ -156,33 +156,37 @@ fn a_store_that_only_serves_reads_is_one_lasting_problem() {
     assert_eq!((world.check_settled(), world.summary(0).problem), (Ok(()), None));
 }
 
-#[test]
-fn shards_keep_running_until_their_turn_at_the_lease_table() {
-    let mut stopped_at_once = 0;
-    let mut moved = 0;
-    for seed in 0..6 {
-        let mut world = leased(seed, 16, 512, ms(10_000));
-        moved += world.history.held_by(0).len();
-        world.input(0, Input::Drain(true));
-        let stopped = (0..400).map(|_| {
-            world.advance(ms(10));
-            512 - world.running()
-        });
-        stopped_at_once += stopped.max().unwrap();
-        world.check_settled().unwrap();
-    }
-    assert!(stopped_at_once * 5 < moved * 3, "{stopped_at_once} of {moved}");
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn with_leases_bystanders_do_not_publish_each_view() {
-    let mut world = leased(0, 16, 256, ms(10_000));
-    world.input(0, Input::Drain(true));
-    world.advance(ms(4000));
-    // The drained node's leave changes the view, but moves no shard. Claims are refreshed every fourth second.
-    world.advance(ms(10_700 - world.now.as_millis() as u64 % 2000));
-    world.publications = 0;
-    world.input(0, Input::Leave);
-    world.advance(ms(1000));
-    assert!(world.nodes[0].machine.is_none() && world.publications <= 3, "{}", world.publications);
+    #[test]
+    fn shards_keep_running_until_their_turn_at_the_lease_table() {
+        let mut stopped_at_once = 0;
+        let mut moved = 0;
+        for seed in 0..6 {
+            let mut world = leased(seed, 16, 512, ms(10_000));
+            moved += world.history.held_by(0).len();
+            world.input(0, Input::Drain(true));
+            let stopped = (0..400).map(|_| {
+                world.advance(ms(10));
+                512 - world.running()
+            });
+            stopped_at_once += stopped.max().unwrap();
+            world.check_settled().unwrap();
+        }
+        assert!(stopped_at_once * 5 < moved * 3, "{stopped_at_once} of {moved}");
+    }
+
+    #[test]
+    fn with_leases_bystanders_do_not_publish_each_view() {
+        let mut world = leased(0, 16, 256, ms(10_000));
+        world.input(0, Input::Drain(true));
+        world.advance(ms(4000));
+        // The drained node's leave changes the view, but moves no shard. Claims are refreshed every fourth second.
+        world.advance(ms(10_700 - world.now.as_millis() as u64 % 2000));
+        world.publications = 0;
+        world.input(0, Input::Leave);
+        world.advance(ms(1000));
+        assert!(world.nodes[0].machine.is_none() && world.publications <= 3, "{}", world.publications);
+    }
 }

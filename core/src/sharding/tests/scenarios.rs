@@ -229,20 +229,6 @@ fn an_instance_that_returns_without_the_table_loses_its_claim() {
     assert_eq!(world.status(1).instances.len(), 2);
 }
 
-#[test]
-fn a_node_that_alone_sees_a_crash_takes_no_shard_from_a_responsive_owner() {
-    for (victim, witness) in (0..5).flat_map(|victim| (1..5).map(move |step| (victim, (victim + step) % 5))) {
-        let mut world = World::settled(1, 5, false);
-        let lag = 3 * world.config.handoff_timeout;
-        world.nodes.iter_mut().for_each(|node| node.detection_lag = lag);
-        world.nodes[witness].detection_lag = ms(0);
-        world.kill(victim);
-        world.advance(2 * lag);
-        world.check_settled().unwrap();
-        world.history.check(world.now).unwrap();
-    }
-}
-
 /// Returns a fleet in which node 0 runs all shards, because the other two are in their first catch-up.
 fn catching_up(leases: bool) -> World {
     let mut world = World::new(1, 3, leases);
@@ -279,5 +265,23 @@ fn nodes_that_are_catching_up_take_the_shards_of_the_last_other_node() {
         assert!(world.nodes[1].starts.len() + world.nodes[2].starts.len() >= SHARDS as usize, "the leave waits");
         world.advance(ms(10_000));
         world.check_settled().unwrap();
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_node_that_alone_sees_a_crash_takes_no_shard_from_a_responsive_owner() {
+        for (victim, witness) in (0..5).flat_map(|victim| (1..5).map(move |step| (victim, (victim + step) % 5))) {
+            let mut world = World::settled(1, 5, false);
+            let lag = 3 * world.config.handoff_timeout;
+            world.nodes.iter_mut().for_each(|node| node.detection_lag = lag);
+            world.nodes[witness].detection_lag = ms(0);
+            world.kill(victim);
+            world.advance(2 * lag);
+            world.check_settled().unwrap();
+            world.history.check(world.now).unwrap();
+        }
     }
 }

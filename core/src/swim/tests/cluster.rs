@@ -60,16 +60,6 @@ fn storm(count: usize, user_state_takes: Duration, limit: Duration) {
 }
 
 #[test]
-fn a_thousand_nodes_that_start_at_once_know_each_other_within_two_seconds() {
-    storm(1000, Duration::from_millis(5), secs(2));
-}
-
-#[test]
-fn join_storm_converges_despite_repeated_retry_responses() {
-    storm(400, Duration::from_millis(100), secs(5));
-}
-
-#[test]
 fn a_killed_node_is_found_dead_by_all_within_the_bounds_of_suspicion() {
     for seed in seeds(0..5) {
         let mut net = Net::cluster(seed, 10, &SwimConfig::lan());
@@ -423,5 +413,19 @@ fn a_node_that_joins_two_clusters_makes_them_one() {
         // Gossip alone occasionally misses a node, because only half of the nodes forward the other half's members.
         let most = |net: &Net| net.nodes.iter().filter(|node| node.swim.alive_count() == 13).count() > 9;
         net.until(secs(5), "most on both sides heard of the other", most);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_thousand_nodes_that_start_at_once_know_each_other_within_two_seconds() {
+        storm(1000, Duration::from_millis(5), secs(2));
+    }
+
+    #[test]
+    fn join_storm_converges_despite_repeated_retry_responses() {
+        storm(400, Duration::from_millis(100), secs(5));
     }
 }

@@ -100,35 +100,6 @@ fn settled(seed: u64, count: usize, age: Duration) -> Net {
     net
 }
 
-#[test]
-fn a_hundred_nodes_detect_a_kill_one_minimum_suspicion_after_the_first_failed_probe() {
-    let mut until_suspected = Vec::new();
-    let mut until_detected = Vec::new();
-    for seed in seeds(0..repetitions(3, 200)) {
-        let mut net = settled(seed, 100, secs(125));
-        let kill = Kill::new(&mut net, 99);
-        while net.nodes[..99].iter().any(|observer| kill.failed_after(observer).is_none()) {
-            assert!(net.elapsed() < kill.at + secs(60), "a node has not detected the kill");
-            net.run(secs(1));
-        }
-        let observers = &net.nodes[..99];
-        let suspected = observers.iter().filter_map(|observer| kill.suspected_after(observer)).min().unwrap();
-        let detected = observers.iter().map(|observer| kill.failed_after(observer).unwrap()).max().unwrap();
-        assert!(detected >= suspected + secs(8), "suspected after {suspected:?}, detected after {detected:?}");
-        until_suspected.push(suspected);
-        until_detected.push(detected);
-    }
-    let since_suspected = until_detected.iter().zip(&until_suspected).map(|(end, start)| *end - *start).collect();
-    let since_suspected = Times::new(since_suspected);
-    let until_suspected = Times::new(until_suspected);
-    until_suspected.print("kill to first suspicion");
-    since_suspected.print("first suspicion to detection by all");
-    Times::new(until_detected).print("kill to detection by all");
-    // The wait for the first probe is exponential, with a median of 0.7 s. The probe then takes 1 s to fail.
-    assert_total!(until_suspected.percentile(50) < secs(4));
-    assert_total!(since_suspected.percentile(90) < secs(9));
-}
-
 /// Runs a cluster in which some members stall repeatedly, and others are killed and replaced.
 fn kill_beside_stalls(seed: u64) -> (Net, Vec<Kill>) {
     let mut net = settled(seed, VICTIMS.end, secs(35));
@@ -159,35 +130,68 @@ fn kill_beside_stalls(seed: u64) -> (Net, Vec<Kill>) {
     (net, kills)
 }
 
-#[test]
-fn stalled_members_neither_delay_nor_undo_the_detection_of_a_kill() {
-    let mut until_detected = Vec::new();
-    let mut unknown = 0;
-    let mut revived = 0;
-    for seed in seeds(0..repetitions(1, 20)) {
-        let (net, kills) = kill_beside_stalls(seed);
-        let observers = &net.nodes[HEALTHY];
-        for kill in kills {
-            let (aware, unaware): (Vec<&Node>, Vec<&Node>) =
-                observers.iter().partition(|observer| kill.is_known_to(observer));
-            until_detected
-                .extend(aware.iter().map(|observer| kill.failed_after(observer).unwrap_or(Duration::MAX)).max());
-            unknown += usize::from(!unaware.is_empty());
-            revived += usize::from(observers.iter().any(|observer| kill.is_revived_at(observer)));
-            for observer in unaware {
-                let delay = kill.failed_after(observer);
-                println!(
-                    "seed {seed}: {} did not know {}, and reported it after {delay:?}",
-                    observer.name, kill.victim
-                );
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_hundred_nodes_detect_a_kill_one_minimum_suspicion_after_the_first_failed_probe() {
+        let mut until_suspected = Vec::new();
+        let mut until_detected = Vec::new();
+        for seed in seeds(0..repetitions(3, 200)) {
+            let mut net = settled(seed, 100, secs(125));
+            let kill = Kill::new(&mut net, 99);
+            while net.nodes[..99].iter().any(|observer| kill.failed_after(observer).is_none()) {
+                assert!(net.elapsed() < kill.at + secs(60), "a node has not detected the kill");
+                net.run(secs(1));
+            }
+            let observers = &net.nodes[..99];
+            let suspected = observers.iter().filter_map(|observer| kill.suspected_after(observer)).min().unwrap();
+            let detected = observers.iter().map(|observer| kill.failed_after(observer).unwrap()).max().unwrap();
+            assert!(detected >= suspected + secs(8), "suspected after {suspected:?}, detected after {detected:?}");
+            until_suspected.push(suspected);
+            until_detected.push(detected);
+        }
+        let since_suspected = until_detected.iter().zip(&until_suspected).map(|(end, start)| *end - *start).collect();
+        let since_suspected = Times::new(since_suspected);
+        let until_suspected = Times::new(until_suspected);
+        until_suspected.print("kill to first suspicion");
+        since_suspected.print("first suspicion to detection by all");
+        Times::new(until_detected).print("kill to detection by all");
+        // The wait for the first probe is exponential, with a median of 0.7 s. The probe then takes 1 s to fail.
+        assert_total!(until_suspected.percentile(50) < secs(4));
+        assert_total!(since_suspected.percentile(90) < secs(9));
+    }
+
+    #[test]
+    fn stalled_members_neither_delay_nor_undo_the_detection_of_a_kill() {
+        let mut until_detected = Vec::new();
+        let mut unknown = 0;
+        let mut revived = 0;
+        for seed in seeds(0..repetitions(1, 20)) {
+            let (net, kills) = kill_beside_stalls(seed);
+            let observers = &net.nodes[HEALTHY];
+            for kill in kills {
+                let (aware, unaware): (Vec<&Node>, Vec<&Node>) =
+                    observers.iter().partition(|observer| kill.is_known_to(observer));
+                until_detected
+                    .extend(aware.iter().map(|observer| kill.failed_after(observer).unwrap_or(Duration::MAX)).max());
+                unknown += usize::from(!unaware.is_empty());
+                revived += usize::from(observers.iter().any(|observer| kill.is_revived_at(observer)));
+                for observer in unaware {
+                    let delay = kill.failed_after(observer);
+                    println!(
+                        "seed {seed}: {} did not know {}, and reported it after {delay:?}",
+                        observer.name, kill.victim
+                    );
+                }
             }
         }
+        let until_detected = Times::new(until_detected);
+        until_detected.print("kill to detection by all that knew the victim");
+        println!("victims unknown to a healthy member: {unknown}; victims revived: {revived}");
+        // Allow the longest suspicion, of about 39 s, and some time for the first probe.
+        assert!(until_detected.percentile(100) < secs(50));
+        assert_total!(until_detected.percentile(90) < secs(12));
+        assert_eq!(revived, 0);
     }
-    let until_detected = Times::new(until_detected);
-    until_detected.print("kill to detection by all that knew the victim");
-    println!("victims unknown to a healthy member: {unknown}; victims revived: {revived}");
-    // Allow the longest suspicion, of about 39 s, and some time for the first probe.
-    assert!(until_detected.percentile(100) < secs(50));
-    assert_total!(until_detected.percentile(90) < secs(12));
-    assert_eq!(revived, 0);
 }

@@ -321,27 +321,33 @@ fn a_cluster_learns_at_once_that_a_node_left_in_the_middle_of_its_join() {
     }
 }
 
-#[test]
-fn oversized_user_state_is_omitted_and_counted_but_members_are_sent() {
-    let key = Key::new(&[7; 16]).unwrap();
-    let encrypted = PacketOptions { keyring: Keyring::new([key]).unwrap(), ..PacketOptions::default() };
-    // With encryption, the member list counts towards the limit, so a state that would just fit alone is too large.
-    for (packet, len, sent) in [
-        (PacketOptions::default(), MAX_USER_STATE, true),
-        (PacketOptions::default(), MAX_USER_STATE + 1, false),
-        (encrypted.clone(), MAX_USER_STATE, false),
-        (encrypted, 1000, true),
-    ] {
-        let mut one = One::with(SwimConfig { packet: packet.clone(), ..quiet() });
-        one.swim.handle(one.now, Input::Join { id: 1, seeds: vec![addr(2)] });
-        let Some(Output::NeedUserState { exchange, .. }) = one.outputs().pop() else { panic!() };
-        one.swim.handle(one.now, Input::UserState { exchange, bytes: Bytes::from(vec![b's'; len]) });
-        let Some(Output::OpenStream { bytes, .. }) = one.outputs().pop() else { panic!() };
-        let mut peer = StreamDecoder::new(&packet, StreamSide::Accepted);
-        peer.feed(&bytes).unwrap();
-        let Some(StreamMessage::PushPull(arrived)) = peer.poll().unwrap() else { panic!("{len}: a whole push/pull") };
-        assert_eq!(arrived.nodes.len(), 1);
-        assert_eq!(arrived.user_state.len(), if sent { len } else { 0 });
-        assert_eq!(refused(&one, "own_user_state_too_long"), u64::from(!sent));
+mod slow {
+    use super::*;
+
+    #[test]
+    fn oversized_user_state_is_omitted_and_counted_but_members_are_sent() {
+        let key = Key::new(&[7; 16]).unwrap();
+        let encrypted = PacketOptions { keyring: Keyring::new([key]).unwrap(), ..PacketOptions::default() };
+        // With encryption, the member list counts towards the limit, so a state that would just fit alone is too large.
+        for (packet, len, sent) in [
+            (PacketOptions::default(), MAX_USER_STATE, true),
+            (PacketOptions::default(), MAX_USER_STATE + 1, false),
+            (encrypted.clone(), MAX_USER_STATE, false),
+            (encrypted, 1000, true),
+        ] {
+            let mut one = One::with(SwimConfig { packet: packet.clone(), ..quiet() });
+            one.swim.handle(one.now, Input::Join { id: 1, seeds: vec![addr(2)] });
+            let Some(Output::NeedUserState { exchange, .. }) = one.outputs().pop() else { panic!() };
+            one.swim.handle(one.now, Input::UserState { exchange, bytes: Bytes::from(vec![b's'; len]) });
+            let Some(Output::OpenStream { bytes, .. }) = one.outputs().pop() else { panic!() };
+            let mut peer = StreamDecoder::new(&packet, StreamSide::Accepted);
+            peer.feed(&bytes).unwrap();
+            let Some(StreamMessage::PushPull(arrived)) = peer.poll().unwrap() else {
+                panic!("{len}: a whole push/pull")
+            };
+            assert_eq!(arrived.nodes.len(), 1);
+            assert_eq!(arrived.user_state.len(), if sent { len } else { 0 });
+            assert_eq!(refused(&one, "own_user_state_too_long"), u64::from(!sent));
+        }
     }
 }

@@ -55,38 +55,6 @@ fn spread(net: &mut Net, from: usize, limit: Duration) -> Duration {
 }
 
 #[test]
-fn zone_routing_cuts_cross_zone_traffic_to_a_sixth_without_losing_updates() {
-    // Full ring heartbeats make up most of the traffic between non-Annulus members.
-    let run = |metas: Vec<Bytes>| {
-        let mut net = net(1, &SwimConfig::lan(), &metas);
-        for (i, node) in net.nodes.iter_mut().enumerate() {
-            // Attribute traffic to zones even if the nodes announce none.
-            node.zone = Some(["zone-a", "zone-b", "zone-c"][i / 10].to_owned());
-        }
-        net.run(secs(15));
-        net.sent = [0; 2];
-        for beat in 0..3 {
-            for node in 0..30 {
-                let heartbeat = Bytes::from([format!("{beat} of {node}").into_bytes(), vec![b'x'; 300]].concat());
-                net.broadcast(node, "key", heartbeat);
-                net.run(secs(15) / 30);
-            }
-        }
-        let sent = net.sent.map(|bytes| bytes / 45);
-        net.until(secs(30), "all heard all", |net| net.nodes.iter().all(|node| node.heard.len() == 90));
-        sent
-    };
-    let without = run(vec![Bytes::new(); 30]);
-    println!("bytes a second within and between three zones of ten nodes: {without:?}");
-    for (bridges, part) in [(2, 6), (1, 8)] {
-        let with = run(three_zones(10, bridges));
-        println!("the same, with zone-aware routing and so many bridges in each: {bridges}, {with:?}");
-        assert!(with[1] * part < without[1], "{with:?} {without:?}");
-        assert!(with.iter().sum::<u64>() <= without.iter().sum::<u64>() * 11 / 10, "{with:?} {without:?}");
-    }
-}
-
-#[test]
 fn updates_reach_all_zones_within_two_seconds() {
     for bridges in [1, 2] {
         for seed in seeds(0..4) {
@@ -384,5 +352,41 @@ proptest! {
         }
         let all = |net: &Net| up.iter().all(|node| said.iter().all(|news| net.nodes[*node].heard.contains(news)));
         net.until(secs(120), "all who are left heard all", all);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn zone_routing_cuts_cross_zone_traffic_to_a_sixth_without_losing_updates() {
+        // Full ring heartbeats make up most of the traffic between non-Annulus members.
+        let run = |metas: Vec<Bytes>| {
+            let mut net = net(1, &SwimConfig::lan(), &metas);
+            for (i, node) in net.nodes.iter_mut().enumerate() {
+                // Attribute traffic to zones even if the nodes announce none.
+                node.zone = Some(["zone-a", "zone-b", "zone-c"][i / 10].to_owned());
+            }
+            net.run(secs(15));
+            net.sent = [0; 2];
+            for beat in 0..3 {
+                for node in 0..30 {
+                    let heartbeat = Bytes::from([format!("{beat} of {node}").into_bytes(), vec![b'x'; 300]].concat());
+                    net.broadcast(node, "key", heartbeat);
+                    net.run(secs(15) / 30);
+                }
+            }
+            let sent = net.sent.map(|bytes| bytes / 45);
+            net.until(secs(30), "all heard all", |net| net.nodes.iter().all(|node| node.heard.len() == 90));
+            sent
+        };
+        let without = run(vec![Bytes::new(); 30]);
+        println!("bytes a second within and between three zones of ten nodes: {without:?}");
+        for (bridges, part) in [(2, 6), (1, 8)] {
+            let with = run(three_zones(10, bridges));
+            println!("the same, with zone-aware routing and so many bridges in each: {bridges}, {with:?}");
+            assert!(with[1] * part < without[1], "{with:?} {without:?}");
+            assert!(with.iter().sum::<u64>() <= without.iter().sum::<u64>() * 11 / 10, "{with:?} {without:?}");
+        }
     }
 }

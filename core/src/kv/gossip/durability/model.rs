@@ -167,32 +167,36 @@ fn check(budget: Budget) {
 }
 
 #[test]
-fn changes_last_through_a_stop_of_all_nodes() {
-    check(SMALL);
-}
-
-#[test]
 #[ignore = "part of the soak `model`"]
 fn changes_last_through_repeated_stops() {
     check(Budget { ticks: 2, stops: 4, lost_disks: 0 });
 }
 
-#[test]
-fn the_model_checker_finds_a_violation_without_each_rule() {
-    for (rule, change, property) in [
-        (Rule::MergeUnlessCovered, Change::Write, CHANGE_SURVIVES),
-        (Rule::PullBeforeReplacing, Change::Write, CHANGE_SURVIVES),
-        (Rule::MarksFollowKeys, Change::Write, CHANGE_SURVIVES),
-        (Rule::RecordLoads, Change::Removal, RETURN_IS_REPORTED),
-        (Rule::SaveKeptSince, Change::Removal, RETURN_IS_REPORTED),
-        (Rule::SkipAbsences, Change::Removal, RETURN_IS_REPORTED),
-        (Rule::HoldExpiry, Change::Removal, NO_FALSE_ALARM),
-        (Rule::WaitForMembers, Change::Write, NO_STALE_START),
-        (Rule::WaitForLoads, Change::Write, NO_STALE_START),
-        (Rule::CountEmptyMembers, Change::Write, WAIT_ENDS),
-    ] {
-        let checker = Disks { change, budget: SMALL, without: Some(rule) }.checker();
-        let checked = checker.finish_when(HasDiscoveries::AllOf([property].into())).spawn_dfs().join();
-        assert!(checked.discovery(property).is_some(), "{rule:?}");
+mod slow {
+    use super::*;
+
+    #[test]
+    fn changes_last_through_a_stop_of_all_nodes() {
+        check(SMALL);
+    }
+
+    #[test]
+    fn the_model_checker_finds_a_violation_without_each_rule() {
+        for (rule, change, property) in [
+            (Rule::MergeUnlessCovered, Change::Write, CHANGE_SURVIVES),
+            (Rule::PullBeforeReplacing, Change::Write, CHANGE_SURVIVES),
+            (Rule::MarksFollowKeys, Change::Write, CHANGE_SURVIVES),
+            (Rule::RecordLoads, Change::Removal, RETURN_IS_REPORTED),
+            (Rule::SaveKeptSince, Change::Removal, RETURN_IS_REPORTED),
+            (Rule::SkipAbsences, Change::Removal, RETURN_IS_REPORTED),
+            (Rule::HoldExpiry, Change::Removal, NO_FALSE_ALARM),
+            (Rule::WaitForMembers, Change::Write, NO_STALE_START),
+            (Rule::WaitForLoads, Change::Write, NO_STALE_START),
+            (Rule::CountEmptyMembers, Change::Write, WAIT_ENDS),
+        ] {
+            let checker = Disks { change, budget: SMALL, without: Some(rule) }.checker();
+            let checked = checker.finish_when(HasDiscoveries::AllOf([property].into())).spawn_dfs().join();
+            assert!(checked.discovery(property).is_some(), "{rule:?}");
+        }
     }
 }

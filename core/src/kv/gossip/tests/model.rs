@@ -377,11 +377,6 @@ fn check(limits: Counts) {
 }
 
 #[test]
-fn removals_and_writes_last_through_one_absence() {
-    check(SMALL);
-}
-
-#[test]
 #[ignore = "part of the soak `model`"]
 fn removals_and_writes_last_through_several_absences_and_restarts() {
     check(Counts { ticks: 4, changes: 4, absences: 2, restarts: 2 });
@@ -401,5 +396,14 @@ fn the_model_checker_finds_a_violation_without_each_rule() {
         let checker = Removals { subject, limits: Counts { ticks: 1, ..SMALL }, without: Some(rule) }.checker();
         let checked = checker.finish_when(HasDiscoveries::AllOf([property].into())).spawn_bfs().join();
         assert!(checked.discovery(property).is_some(), "{rule:?}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn removals_and_writes_last_through_one_absence() {
+        check(SMALL);
     }
 }

@@ -207,11 +207,6 @@ fn check(changes: u8) {
 }
 
 #[test]
-fn the_last_of_four_changes_wins() {
-    check(4);
-}
-
-#[test]
 #[ignore = "part of the soak `model`"]
 fn the_last_of_five_changes_wins() {
     check(5);
@@ -223,5 +218,14 @@ fn the_model_checker_finds_a_violation_without_each_rule() {
         let checker = Order { changes: 3, without: Some(rule) }.checker();
         let checked = checker.finish_when(HasDiscoveries::AllOf([LAST_WINS].into())).spawn_bfs().join();
         assert!(checked.discovery(LAST_WINS).is_some(), "{rule:?}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_last_of_four_changes_wins() {
+        check(4);
     }
 }

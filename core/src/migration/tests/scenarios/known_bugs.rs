@@ -37,36 +37,6 @@ fn every_fault_is_noticed_by_some_scenario() {
     }
 }
 
-#[test]
-fn a_blind_overwrite_is_noticed() {
-    assert!(detections(Fault::BlindOverwrite, migration) >= 15);
-    let scenario = central_store::late_consul_responses_never_mark_an_instance_as_left;
-    assert_eq!(detected_by(Fault::BlindOverwrite, &[("late answers", scenario)]).len(), 1);
-}
-
-#[test]
-fn a_backfill_that_removes_by_absence_is_noticed() {
-    // This is rare: other instances must join, through gossip or their mirror, between this node's two reads.
-    assert!((0..240).any(|seed| !migration(seed, Fault::RemovalByAbsence).violations.is_empty()));
-    assert_eq!(detected_by(Fault::RemovalByAbsence, &[("skew", flips::nodes_flip_within_10_seconds)]).len(), 1);
-}
-
-#[test]
-fn a_flip_without_carry_over_is_noticed() {
-    assert!(detections(Fault::NoCarryOver, plain_swap) >= 15);
-    assert_eq!(detected_by(Fault::NoCarryOver, &[("skew", flips::nodes_flip_within_10_seconds)]).len(), 1);
-}
-
-#[test]
-fn mirror_only_after_success_fault_is_detected() {
-    let stale = starved(Fault::MirrorOnlyAfterSuccess);
-    let fresh = starved(Fault::None);
-    assert!(stale > secs(100), "{stale:?}");
-    assert!(fresh < secs(12), "{fresh:?}");
-    let scenario = central_store::the_primary_is_down_at_each_phase_boundary;
-    assert_eq!(detected_by(Fault::MirrorOnlyAfterSuccess, &[("Consul down", scenario)]).len(), 1);
-}
-
 /// Runs a flip with the mirror off, in which the first node to flip makes a one-off write.
 fn written_by_the_first(seed: u64, fault: Fault) -> World {
     let mut world = fleet(seed, 3, fault);
@@ -82,10 +52,44 @@ fn written_by_the_first(seed: u64, fault: Fault) -> World {
     world
 }
 
-#[test]
-fn a_watch_that_is_moved_without_a_first_value_is_noticed() {
-    assert_eq!(detections(Fault::None, written_by_the_first), 0);
-    assert!(detections(Fault::NoFirstValue, written_by_the_first) >= 15);
-    let scenario = central_store::etcd_compacts_while_it_is_watched;
-    assert_eq!(detected_by(Fault::NoFirstValue, &[("compaction", scenario)]).len(), 1);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_blind_overwrite_is_noticed() {
+        assert!(detections(Fault::BlindOverwrite, migration) >= 15);
+        let scenario = central_store::late_consul_responses_never_mark_an_instance_as_left;
+        assert_eq!(detected_by(Fault::BlindOverwrite, &[("late answers", scenario)]).len(), 1);
+    }
+
+    #[test]
+    fn a_backfill_that_removes_by_absence_is_noticed() {
+        // This is rare: other instances must join, through gossip or their mirror, between this node's two reads.
+        assert!((0..240).any(|seed| !migration(seed, Fault::RemovalByAbsence).violations.is_empty()));
+        assert_eq!(detected_by(Fault::RemovalByAbsence, &[("skew", flips::nodes_flip_within_10_seconds)]).len(), 1);
+    }
+
+    #[test]
+    fn a_flip_without_carry_over_is_noticed() {
+        assert!(detections(Fault::NoCarryOver, plain_swap) >= 15);
+        assert_eq!(detected_by(Fault::NoCarryOver, &[("skew", flips::nodes_flip_within_10_seconds)]).len(), 1);
+    }
+
+    #[test]
+    fn mirror_only_after_success_fault_is_detected() {
+        let stale = starved(Fault::MirrorOnlyAfterSuccess);
+        let fresh = starved(Fault::None);
+        assert!(stale > secs(100), "{stale:?}");
+        assert!(fresh < secs(12), "{fresh:?}");
+        let scenario = central_store::the_primary_is_down_at_each_phase_boundary;
+        assert_eq!(detected_by(Fault::MirrorOnlyAfterSuccess, &[("Consul down", scenario)]).len(), 1);
+    }
+
+    #[test]
+    fn a_watch_that_is_moved_without_a_first_value_is_noticed() {
+        assert_eq!(detections(Fault::None, written_by_the_first), 0);
+        assert!(detections(Fault::NoFirstValue, written_by_the_first) >= 15);
+        let scenario = central_store::etcd_compacts_while_it_is_watched;
+        assert_eq!(detected_by(Fault::NoFirstValue, &[("compaction", scenario)]).len(), 1);
+    }
 }

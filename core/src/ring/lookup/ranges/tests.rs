@@ -72,46 +72,53 @@ fn leaving_instance_extends_writes_to_the_next_replica() {
     assert!(after.moved_since(&before, Operation::WriteNoExtend).is_empty());
 }
 
-#[test]
-fn range_moves_account_for_all_ownership_changes() {
-    let mut rng = SmallRng::seed_from_u64(11);
-    for round in 0..200 {
-        let mut random = || {
-            let mut desc = Desc::default();
-            for index in 0..7 {
-                let mut one = Instance {
-                    tokens: [(); 4].map(|()| rng.random_range(0..400)).as_slice().into(),
-                    zone: ["a", "b", "c"][rng.random_range(0..3)].into(),
-                    state: InstanceState::from_number(rng.random_range(0..4)),
-                    ..Instance::default()
-                };
-                one.normalize();
-                desc.instances.insert(format!("i{}", index + rng.random_range(0..2)).into(), one);
-            }
-            desc
-        };
-        let (old, new) = (random(), random());
-        let options =
-            RingOptions { replication_factor: 1 + round % 4, zone_awareness: round % 2 == 0, ..RingOptions::default() };
-        let (before, after) = [old, new].map(|desc| Snapshot::build(&desc, &options, Duration::ZERO)).into();
-        for op in Operation::ALL {
-            let all = after.moved_since(&before, op);
-            assert!(all.is_sorted_by(|one, next| one.range.end < next.range.start));
-            for key in (0..400).chain([u32::MAX]) {
-                let ids = |ring: &Snapshot| ring.ids(&ring.all_replicas(key, op));
-                let (from, to) = (ids(&before), ids(&after));
-                let moved = all.iter().find(|one| one.range.contains(key));
-                assert_eq!(moved.map(|one| (one.from.clone(), one.to.clone())), (from != to).then_some((from, to)));
-            }
-            for id in (0..8).map(|index| format!("i{index}")) {
-                let own = after.moved_for(&id, &before, op);
-                let expected: Vec<&RangeMove> = all.iter().filter(|one| one.shift(&id).is_some()).collect();
-                assert_eq!(own.iter().collect::<Vec<_>>(), expected);
-                let sum = |which: Shift| -> i64 {
-                    own.iter().filter(|one| one.shift(&id) == Some(which)).map(|one| one.range.keys() as i64).sum()
-                };
-                let keys = |ring: &Snapshot| ring.owned(&id, op).iter().map(|one| one.keys() as i64).sum::<i64>();
-                assert_eq!(keys(&after) - keys(&before), sum(Shift::Gained) - sum(Shift::Lost));
+mod slow {
+    use super::*;
+
+    #[test]
+    fn range_moves_account_for_all_ownership_changes() {
+        let mut rng = SmallRng::seed_from_u64(11);
+        for round in 0..200 {
+            let mut random = || {
+                let mut desc = Desc::default();
+                for index in 0..7 {
+                    let mut one = Instance {
+                        tokens: [(); 4].map(|()| rng.random_range(0..400)).as_slice().into(),
+                        zone: ["a", "b", "c"][rng.random_range(0..3)].into(),
+                        state: InstanceState::from_number(rng.random_range(0..4)),
+                        ..Instance::default()
+                    };
+                    one.normalize();
+                    desc.instances.insert(format!("i{}", index + rng.random_range(0..2)).into(), one);
+                }
+                desc
+            };
+            let (old, new) = (random(), random());
+            let options = RingOptions {
+                replication_factor: 1 + round % 4,
+                zone_awareness: round % 2 == 0,
+                ..RingOptions::default()
+            };
+            let (before, after) = [old, new].map(|desc| Snapshot::build(&desc, &options, Duration::ZERO)).into();
+            for op in Operation::ALL {
+                let all = after.moved_since(&before, op);
+                assert!(all.is_sorted_by(|one, next| one.range.end < next.range.start));
+                for key in (0..400).chain([u32::MAX]) {
+                    let ids = |ring: &Snapshot| ring.ids(&ring.all_replicas(key, op));
+                    let (from, to) = (ids(&before), ids(&after));
+                    let moved = all.iter().find(|one| one.range.contains(key));
+                    assert_eq!(moved.map(|one| (one.from.clone(), one.to.clone())), (from != to).then_some((from, to)));
+                }
+                for id in (0..8).map(|index| format!("i{index}")) {
+                    let own = after.moved_for(&id, &before, op);
+                    let expected: Vec<&RangeMove> = all.iter().filter(|one| one.shift(&id).is_some()).collect();
+                    assert_eq!(own.iter().collect::<Vec<_>>(), expected);
+                    let sum = |which: Shift| -> i64 {
+                        own.iter().filter(|one| one.shift(&id) == Some(which)).map(|one| one.range.keys() as i64).sum()
+                    };
+                    let keys = |ring: &Snapshot| ring.owned(&id, op).iter().map(|one| one.keys() as i64).sum::<i64>();
+                    assert_eq!(keys(&after) - keys(&before), sum(Shift::Gained) - sum(Shift::Lost));
+                }
             }
         }
     }

@@ -1,6 +1,6 @@
 //! One test for each law of the ring's merge: exhaustive on small rings, randomised on large ones.
 //!
-//! The merge treats each instance independently, as [`merging_rings_is_merging_their_instances`] shows. A law that
+//! The merge treats each instance independently, as `merging_rings_is_merging_their_instances` shows. A law that
 //! holds for all triples of entries of one instance therefore holds for all triples of rings.
 
 #![allow(clippy::unwrap_used)]
@@ -53,21 +53,6 @@ fn joined(a: &Desc, b: &Desc) -> Desc {
 
 fn bytes(desc: &Desc) -> Vec<u8> {
     RingCodec.encode(&Value::new(desc.clone())).unwrap()
-}
-
-#[test]
-fn merging_rings_is_merging_their_instances() {
-    let entries: Vec<_> =
-        entries().into_iter().filter(|entry| entry.as_ref().is_none_or(|entry| entry.tokens.len() != 1)).collect();
-    assert_eq!(entries.len(), 19);
-    let pairs: Vec<_> = entries.iter().flat_map(|a| entries.iter().map(move |b| (a, b))).collect();
-    for (a, b) in &pairs {
-        for (c, d) in &pairs {
-            let left = joined(&one(a), &one(c)).instances.remove("a").map(Arc::unwrap_or_clone);
-            let right = joined(&ring(&None, b), &ring(&None, d)).instances.remove("b").map(Arc::unwrap_or_clone);
-            assert_eq!(joined(&ring(a, b), &ring(c, d)), ring(&left, &right));
-        }
-    }
 }
 
 #[test]
@@ -274,6 +259,25 @@ proptest! {
         let all = updates.iter().fold(Desc::default(), |sum, update| joined(&sum, update));
         for (id, entry) in &all.instances {
             prop_assert!(updates.iter().any(|update| update.instances.get(id) == Some(entry)));
+        }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn merging_rings_is_merging_their_instances() {
+        let entries: Vec<_> =
+            entries().into_iter().filter(|entry| entry.as_ref().is_none_or(|entry| entry.tokens.len() != 1)).collect();
+        assert_eq!(entries.len(), 19);
+        let pairs: Vec<_> = entries.iter().flat_map(|a| entries.iter().map(move |b| (a, b))).collect();
+        for (a, b) in &pairs {
+            for (c, d) in &pairs {
+                let left = joined(&one(a), &one(c)).instances.remove("a").map(Arc::unwrap_or_clone);
+                let right = joined(&ring(&None, b), &ring(&None, d)).instances.remove("b").map(Arc::unwrap_or_clone);
+                assert_eq!(joined(&ring(a, b), &ring(c, d)), ring(&left, &right));
+            }
         }
     }
 }

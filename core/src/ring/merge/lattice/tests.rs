@@ -51,23 +51,6 @@ fn small_rings() -> Vec<Desc> {
 }
 
 #[test]
-fn the_laws_hold_for_every_triple_of_small_rings() {
-    let rings = small_rings();
-    assert_eq!(rings.len(), 49);
-    for a in &rings {
-        assert_eq!(joined(a, a), *a);
-        for b in &rings {
-            let ab = joined(a, b);
-            assert_eq!(ab, joined(b, a));
-            assert_eq!(joined(&ab, b), ab, "absorption");
-            for c in &rings {
-                assert_eq!(joined(&ab, c), joined(a, &joined(b, c)));
-            }
-        }
-    }
-}
-
-#[test]
 fn a_delta_takes_every_small_ring_to_every_other() {
     for old in &small_rings() {
         assert_eq!(old.delta(Some(old), now()), None);
@@ -275,5 +258,26 @@ proptest! {
         let mut lattice = ours;
         prop_assert_eq!(lattice.join(&theirs, now()), change);
         prop_assert_eq!(lattice, go);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_laws_hold_for_every_triple_of_small_rings() {
+        let rings = small_rings();
+        assert_eq!(rings.len(), 49);
+        for a in &rings {
+            assert_eq!(joined(a, a), *a);
+            for b in &rings {
+                let ab = joined(a, b);
+                assert_eq!(ab, joined(b, a));
+                assert_eq!(joined(&ab, b), ab, "absorption");
+                for c in &rings {
+                    assert_eq!(joined(&ab, c), joined(a, &joined(b, c)));
+                }
+            }
+        }
     }
 }

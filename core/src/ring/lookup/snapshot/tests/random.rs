@@ -44,85 +44,6 @@ fn reference(desc: &Desc, options: &RingOptions, key: u32, op: Operation) -> Vec
 }
 
 #[test]
-fn lookups_match_the_reference_implementation_on_random_rings() {
-    let mut rng = SmallRng::seed_from_u64(7);
-    let states = [
-        InstanceState::Active,
-        InstanceState::Leaving,
-        InstanceState::Pending,
-        InstanceState::Joining,
-        InstanceState::Left,
-    ];
-    let mut longest = 0;
-    for round in 0..300 {
-        let mut desc = Desc::default();
-        let busy = rng.random_range(0..3);
-        for index in 0..rng.random_range(1..20) {
-            let zone = ["a", "b", "c", "d", ""][rng.random_range(0..if round % 5 == 0 { 5 } else { 4 })];
-            // Use few distinct tokens so that some conflict. Some instances have none.
-            let tokens: Vec<u32> = (0..rng.random_range(0..5)).map(|_| rng.random_range(0..200)).collect();
-            let mut one = instance(zone, &tokens);
-            if rng.random_range(0..4) < busy {
-                one.state = states[rng.random_range(0..5)];
-            }
-            one.normalize();
-            desc.instances.insert(format!("i{index}").into(), one);
-        }
-        let lookup_strategy = [LookupStrategy::Annulus, LookupStrategy::Dskit][round % 2];
-        let options = RingOptions { lookup_strategy, ..options(rng.random_range(1..6), rng.random()) };
-        let snapshot = Snapshot::build(&desc, &options, at(1000));
-        for key in (0..210).chain([u32::MAX]) {
-            for op in Operation::ALL {
-                let selected = snapshot.layout.topology.replicas(key, op);
-                let names: Vec<&str> = selected.iter().map(|number| &*snapshot.at(*number).id).collect();
-                assert_eq!(names, reference(&desc, &options, key, op), "{options:?} {op:?} {key} {desc:?}");
-                longest = longest.max(names.len());
-            }
-        }
-    }
-    assert!(longest > 6, "no replica set was extended far: {longest}");
-}
-
-/// Covers more replicas than fit in an index line, more instances than a line can address, and dense regions of the
-/// token space.
-#[test]
-fn large_ring_lookups_match_a_token_walk() {
-    let mut rng = SmallRng::seed_from_u64(5);
-    for (count, tokens, factor, within) in [
-        (300, 8, 3, u32::MAX),
-        (60, 64, 5, u32::MAX),
-        (70_000, 1, 3, u32::MAX),
-        (40, 512, 3, 1 << 16),
-        (40, 8, 20, 1 << 20),
-    ] {
-        let mut desc = Desc::default();
-        for index in 0..count {
-            let tokens: Vec<u32> = (0..tokens).map(|_| rng.random_range(0..within)).chain([u32::MAX]).collect();
-            let mut one = instance(["a", "b", "c"][index % 3], &tokens);
-            one.normalize();
-            desc.instances.insert(format!("i{index}").into(), one);
-        }
-        let options = options(factor, false);
-        let snapshot = Snapshot::build(&desc, &options, at(1000));
-        let topology = &snapshot.layout.topology;
-        let layout: Vec<(u32, u32)> = topology.tokens_from(0).map(|(token, owner)| (*token, *owner)).collect();
-        assert!(layout.len() > count * 9 / 10 && layout[layout.len() - 1].0 == u32::MAX);
-        assert_eq!(topology.tokens(), layout.len());
-        let keys = (0..2000).map(|_| rng.random_range(0..within)).chain([0, within - 1, u32::MAX - 1, u32::MAX]);
-        for key in keys.chain(layout.iter().step_by(layout.len() / 500 + 1).map(|(token, _)| *token)) {
-            let mut selected = topology.owners_after(key).collect::<Vec<_>>();
-            let mut seen = std::collections::BTreeSet::new();
-            selected.retain(|index| seen.len() < factor && seen.insert(*index));
-            assert_eq!(topology.replicas(key, Operation::Write).to_vec(), selected, "{count} {tokens} {factor} {key}");
-        }
-        for at in [0, 1, layout.len() / 2, layout.len() - 1] {
-            let (key, owner) = layout[at];
-            assert_eq!(topology.replicas(key.wrapping_sub(1), Operation::Write)[0], owner, "just before a token");
-        }
-    }
-}
-
-#[test]
 fn batch_lookup_matches_single_lookups() {
     let mut rng = SmallRng::seed_from_u64(2);
     for (count, factor) in [(0, 3), (2, 1), (40, 3), (40, 5), (40, 20)] {
@@ -222,61 +143,6 @@ fn incremental_snapshot_matches_a_full_rebuild() {
     }
 }
 
-/// The ring is large enough for its index to have many chunks, which are rebuilt individually.
-#[test]
-fn incremental_update_of_a_large_ring_matches_a_full_rebuild() {
-    for (seed, factor, aware) in [(1, 3, false), (2, 3, true), (3, 3, true), (4, 5, false)] {
-        let mut rng = SmallRng::seed_from_u64(seed);
-        let random = |rng: &mut SmallRng, zone: usize| {
-            let tokens: Vec<u32> = (0..16).map(|_| rng.random()).collect();
-            let mut one = instance(["a", "b", "c", ""][zone], &tokens);
-            one.normalize();
-            one
-        };
-        let mut desc = Desc::default();
-        for index in 0..300 {
-            let one = random(&mut rng, index % 3);
-            desc.instances.insert(format!("i{index}").into(), one);
-        }
-        let options = options(factor, aware);
-        let mut snapshot = Snapshot::build(&desc, &options, at(1000));
-        for step in 0..25 {
-            let before = snapshot.with_health(&desc, at(1000));
-            let id = format!("i{}", rng.random_range(0..320));
-            let known = desc.instances.get(&*id).cloned();
-            match (rng.random_range(0..8), known) {
-                (0..3, Some(_)) => drop(desc.instances.remove(&id)),
-                (3, Some(one)) => {
-                    drop(desc.instances.insert(id.into(), Instance { state: InstanceState::Leaving, ..one }));
-                }
-                (4, Some(one)) => drop(desc.instances.insert(id.into(), Instance { zone: "a".into(), ..one })),
-                (5, Some(one)) => {
-                    // A new instance with the same tokens, and another that claims some of them.
-                    desc.instances.remove(&id);
-                    desc.instances.insert(format!("j{step}").into(), one.clone());
-                    let tokens = one.tokens[..8].into();
-                    desc.instances.insert(format!("h{step}").into(), Instance { tokens, ..one });
-                }
-                _ => drop(desc.instances.insert(id.into(), random(&mut rng, step % 4))),
-            }
-            snapshot = snapshot.with_health(&desc, at(1000));
-            let anew = Snapshot::build(&desc, &options, at(1000));
-            let ids = |ring: &Snapshot, key| -> Vec<Arc<str>> {
-                ring.all_replicas(key, Operation::WriteNoExtend).iter().map(|one| ring.at(*one).id.clone()).collect()
-            };
-            let tokens = anew.tokens_from(0).map(|(token, _)| *token);
-            // A key right next to a token falls back to a walk. The index resolves keys slightly before the token.
-            for key in tokens.flat_map(|token| [token.wrapping_sub(1 << 12), token]) {
-                assert_eq!(ids(&snapshot, key), ids(&anew, key), "seed {seed}, step {step}, key {key}");
-            }
-            for op in [Operation::WriteNoExtend, Operation::Write] {
-                let moved = snapshot.moved_since(&before, op);
-                assert_eq!(moved, anew.moved_since(&Snapshot::build(before.desc(), &options, at(1000)), op));
-            }
-        }
-    }
-}
-
 #[test]
 fn owners_changed_matches_a_brute_force_count() {
     let mut rng = SmallRng::seed_from_u64(3);
@@ -300,5 +166,150 @@ fn owners_changed_matches_a_brute_force_count() {
         let differs = |key: u32| u64::from(names(&one, key) != names(&other, key));
         let expected = (0..300).map(differs).sum::<u64>() + differs(300) * ((1 << 32) - 300);
         assert_eq!(one.owners_changed(&other), expected);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn lookups_match_the_reference_implementation_on_random_rings() {
+        let mut rng = SmallRng::seed_from_u64(7);
+        let states = [
+            InstanceState::Active,
+            InstanceState::Leaving,
+            InstanceState::Pending,
+            InstanceState::Joining,
+            InstanceState::Left,
+        ];
+        let mut longest = 0;
+        for round in 0..300 {
+            let mut desc = Desc::default();
+            let busy = rng.random_range(0..3);
+            for index in 0..rng.random_range(1..20) {
+                let zone = ["a", "b", "c", "d", ""][rng.random_range(0..if round % 5 == 0 { 5 } else { 4 })];
+                // Use few distinct tokens so that some conflict. Some instances have none.
+                let tokens: Vec<u32> = (0..rng.random_range(0..5)).map(|_| rng.random_range(0..200)).collect();
+                let mut one = instance(zone, &tokens);
+                if rng.random_range(0..4) < busy {
+                    one.state = states[rng.random_range(0..5)];
+                }
+                one.normalize();
+                desc.instances.insert(format!("i{index}").into(), one);
+            }
+            let lookup_strategy = [LookupStrategy::Annulus, LookupStrategy::Dskit][round % 2];
+            let options = RingOptions { lookup_strategy, ..options(rng.random_range(1..6), rng.random()) };
+            let snapshot = Snapshot::build(&desc, &options, at(1000));
+            for key in (0..210).chain([u32::MAX]) {
+                for op in Operation::ALL {
+                    let selected = snapshot.layout.topology.replicas(key, op);
+                    let names: Vec<&str> = selected.iter().map(|number| &*snapshot.at(*number).id).collect();
+                    assert_eq!(names, reference(&desc, &options, key, op), "{options:?} {op:?} {key} {desc:?}");
+                    longest = longest.max(names.len());
+                }
+            }
+        }
+        assert!(longest > 6, "no replica set was extended far: {longest}");
+    }
+
+    /// Covers more replicas than fit in an index line, more instances than a line can address, and dense regions of the
+    /// token space.
+    #[test]
+    fn large_ring_lookups_match_a_token_walk() {
+        let mut rng = SmallRng::seed_from_u64(5);
+        for (count, tokens, factor, within) in [
+            (300, 8, 3, u32::MAX),
+            (60, 64, 5, u32::MAX),
+            (70_000, 1, 3, u32::MAX),
+            (40, 512, 3, 1 << 16),
+            (40, 8, 20, 1 << 20),
+        ] {
+            let mut desc = Desc::default();
+            for index in 0..count {
+                let tokens: Vec<u32> = (0..tokens).map(|_| rng.random_range(0..within)).chain([u32::MAX]).collect();
+                let mut one = instance(["a", "b", "c"][index % 3], &tokens);
+                one.normalize();
+                desc.instances.insert(format!("i{index}").into(), one);
+            }
+            let options = options(factor, false);
+            let snapshot = Snapshot::build(&desc, &options, at(1000));
+            let topology = &snapshot.layout.topology;
+            let layout: Vec<(u32, u32)> = topology.tokens_from(0).map(|(token, owner)| (*token, *owner)).collect();
+            assert!(layout.len() > count * 9 / 10 && layout[layout.len() - 1].0 == u32::MAX);
+            assert_eq!(topology.tokens(), layout.len());
+            let keys = (0..2000).map(|_| rng.random_range(0..within)).chain([0, within - 1, u32::MAX - 1, u32::MAX]);
+            for key in keys.chain(layout.iter().step_by(layout.len() / 500 + 1).map(|(token, _)| *token)) {
+                let mut selected = topology.owners_after(key).collect::<Vec<_>>();
+                let mut seen = std::collections::BTreeSet::new();
+                selected.retain(|index| seen.len() < factor && seen.insert(*index));
+                assert_eq!(
+                    topology.replicas(key, Operation::Write).to_vec(),
+                    selected,
+                    "{count} {tokens} {factor} {key}"
+                );
+            }
+            for at in [0, 1, layout.len() / 2, layout.len() - 1] {
+                let (key, owner) = layout[at];
+                assert_eq!(topology.replicas(key.wrapping_sub(1), Operation::Write)[0], owner, "just before a token");
+            }
+        }
+    }
+
+    /// The ring is large enough for its index to have many chunks, which are rebuilt individually.
+    #[test]
+    fn incremental_update_of_a_large_ring_matches_a_full_rebuild() {
+        for (seed, factor, aware) in [(1, 3, false), (2, 3, true), (3, 3, true), (4, 5, false)] {
+            let mut rng = SmallRng::seed_from_u64(seed);
+            let random = |rng: &mut SmallRng, zone: usize| {
+                let tokens: Vec<u32> = (0..16).map(|_| rng.random()).collect();
+                let mut one = instance(["a", "b", "c", ""][zone], &tokens);
+                one.normalize();
+                one
+            };
+            let mut desc = Desc::default();
+            for index in 0..300 {
+                let one = random(&mut rng, index % 3);
+                desc.instances.insert(format!("i{index}").into(), one);
+            }
+            let options = options(factor, aware);
+            let mut snapshot = Snapshot::build(&desc, &options, at(1000));
+            for step in 0..25 {
+                let before = snapshot.with_health(&desc, at(1000));
+                let id = format!("i{}", rng.random_range(0..320));
+                let known = desc.instances.get(&*id).cloned();
+                match (rng.random_range(0..8), known) {
+                    (0..3, Some(_)) => drop(desc.instances.remove(&id)),
+                    (3, Some(one)) => {
+                        drop(desc.instances.insert(id.into(), Instance { state: InstanceState::Leaving, ..one }));
+                    }
+                    (4, Some(one)) => drop(desc.instances.insert(id.into(), Instance { zone: "a".into(), ..one })),
+                    (5, Some(one)) => {
+                        // A new instance with the same tokens, and another that claims some of them.
+                        desc.instances.remove(&id);
+                        desc.instances.insert(format!("j{step}").into(), one.clone());
+                        let tokens = one.tokens[..8].into();
+                        desc.instances.insert(format!("h{step}").into(), Instance { tokens, ..one });
+                    }
+                    _ => drop(desc.instances.insert(id.into(), random(&mut rng, step % 4))),
+                }
+                snapshot = snapshot.with_health(&desc, at(1000));
+                let anew = Snapshot::build(&desc, &options, at(1000));
+                let ids = |ring: &Snapshot, key| -> Vec<Arc<str>> {
+                    ring.all_replicas(key, Operation::WriteNoExtend)
+                        .iter()
+                        .map(|one| ring.at(*one).id.clone())
+                        .collect()
+                };
+                let tokens = anew.tokens_from(0).map(|(token, _)| *token);
+                // A key right next to a token falls back to a walk. The index resolves keys slightly before the token.
+                for key in tokens.flat_map(|token| [token.wrapping_sub(1 << 12), token]) {
+                    assert_eq!(ids(&snapshot, key), ids(&anew, key), "seed {seed}, step {step}, key {key}");
+                }
+                for op in [Operation::WriteNoExtend, Operation::Write] {
+                    let moved = snapshot.moved_since(&before, op);
+                    assert_eq!(moved, anew.moved_since(&Snapshot::build(before.desc(), &options, at(1000)), op));
+                }
+            }
+        }
     }
 }
