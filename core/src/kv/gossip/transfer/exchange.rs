@@ -34,6 +34,8 @@ pub(super) struct Exchange {
     pub(super) due: Option<Instant>,
     /// The latest time in the lineage on this node's disk. After a boot, the clock may be behind it.
     pub(super) saved_until: i64,
+    /// The earliest start of a peer that was catching up when it reported. Its lineage had no beginning yet.
+    earliest_peer_start: Option<i64>,
     turn: usize,
 }
 
@@ -76,6 +78,9 @@ impl Exchange {
     /// See [`Lineage::rebuilt`].
     pub(super) fn rebuilt(&mut self, now: Now, store: &GossipStore) {
         self.observe(now, store);
+        if let Some(started) = self.earliest_peer_start {
+            self.lineage.begin_by(started);
+        }
         self.lineage.rebuilt();
     }
 
@@ -140,6 +145,10 @@ impl Replica {
         let ours = self.lineage(now, store);
         let theirs = &copy.report.lineage;
         self.exchange.meet(theirs);
+        if copy.summary.standing() == Standing::CatchingUp {
+            let started = store.contents.lock().fleet.current.peers.get(peer).copied();
+            self.exchange.earliest_peer_start = started.into_iter().chain(self.exchange.earliest_peer_start).min();
+        }
         if is_equal {
             self.exchange.lineage.absorb(theirs);
         }

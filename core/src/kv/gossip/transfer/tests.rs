@@ -62,6 +62,22 @@ fn rolling_restarts_with_failing_streams_lose_no_key() {
 }
 
 #[test]
+fn an_import_does_not_outdate_the_disk_of_a_member_that_started_just_earlier() {
+    let mut fleet = Fleet::new(1);
+    let importer = fleet.add();
+    fleet.add();
+    let earlier = fleet.now.unix_secs() - 1;
+    let members = crate::kv::gossip::Fleet { peers: [("n1".into(), earlier)].into(), ..Default::default() };
+    fleet.members[importer].store.set_fleet(fleet.now, members);
+    fleet.catch_up(importer);
+
+    let member = &mut fleet.members[importer];
+    member.transfers.imported(fleet.now, &member.store);
+    let replica = member.transfers.replicas.values().find(|replica| replica.scope.name == PREFIX).unwrap();
+    assert_eq!(replica.exchange.lineage.kept_since, earlier);
+}
+
+#[test]
 fn another_source_continues_where_the_first_stopped() {
     let mut fleet = sources(1, 2);
     let member = add_half(&mut fleet);
