@@ -94,18 +94,22 @@ async fn a_hundred_idle_connections_do_not_block_a_join() {
     fleet.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn simultaneous_joins_through_one_seed_hit_no_limit() {
-    let fleet = Fleet::start(1, |_, _| {}).await;
-    let seed = &fleet.nodes[0];
-    let starts = (2..=25).map(|number| fleet.builder(number).start());
-    let nodes: Vec<Node> = futures_util::future::join_all(starts).await.into_iter().map(Result::unwrap).collect();
-    until("the seed knows all", async || live_members(seed).len() == 25).await;
-    for reason in ["too_many", "too_many_from_address", "too_often"] {
-        assert_eq!(metric(seed, &format!("annulus_streams_refused_total{{reason=\"{reason}\"}}")), 0.0, "{reason}");
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn simultaneous_joins_through_one_seed_hit_no_limit() {
+        let fleet = Fleet::start(1, |_, _| {}).await;
+        let seed = &fleet.nodes[0];
+        let starts = (2..=25).map(|number| fleet.builder(number).start());
+        let nodes: Vec<Node> = futures_util::future::join_all(starts).await.into_iter().map(Result::unwrap).collect();
+        until("the seed knows all", async || live_members(seed).len() == 25).await;
+        for reason in ["too_many", "too_many_from_address", "too_often"] {
+            assert_eq!(metric(seed, &format!("annulus_streams_refused_total{{reason=\"{reason}\"}}")), 0.0, "{reason}");
+        }
+        assert_eq!(metric(seed, "annulus_packets_refused_total{reason=\"over_rate\"}"), 0.0);
+        assert_eq!(metric(seed, "annulus_packets_refused_total{reason=\"too_many_new_members\"}"), 0.0);
+        futures_util::future::join_all(nodes.iter().map(Node::stop)).await;
+        fleet.stop().await;
     }
-    assert_eq!(metric(seed, "annulus_packets_refused_total{reason=\"over_rate\"}"), 0.0);
-    assert_eq!(metric(seed, "annulus_packets_refused_total{reason=\"too_many_new_members\"}"), 0.0);
-    futures_util::future::join_all(nodes.iter().map(Node::stop)).await;
-    fleet.stop().await;
 }

@@ -87,85 +87,6 @@ fn a_single_custom_store_is_named_in_status_metrics_and_errors() {
     node.problems().iter().for_each(|problem| assert_no_placeholder(&problem.to_string()));
 }
 
-#[test]
-fn the_runtime_file_and_its_saved_copy_select_between_two_custom_stores() {
-    let file = RuntimeFile::new("multi_kv_config: { mirror_enabled: true }\n");
-    let path = file.path();
-    let directory = file.directory().to_owned();
-    let (builder, [redis, postgres]) = migrating(3, ["postgres", "redis"], move |number, config| {
-        config.runtime_config.file = vec![path.clone()];
-        config.node.data_dir = directory.join(number.to_string()).display().to_string();
-        config.rings[0].unregister_on_shutdown = false;
-    });
-    let mut cluster = builder.start();
-    let before = digest(cluster.node(0));
-    let preflight = || cluster.node(0).preflight().unwrap();
-    cluster.until("the flip is safe", || preflight().safe);
-    preflight().gates.iter().for_each(|gate| assert_no_placeholder(&gate.reason));
-
-    redis.set_available(false);
-    let is_queued = |node: &Node| node.problems().iter().any(|it| it.to_string().contains("queued for redis"));
-    cluster.until("the mirror is behind", || is_queued(cluster.node(0)));
-    preflight().gates.iter().for_each(|gate| assert_no_placeholder(&gate.reason));
-    assert_no_placeholder(&get(&cluster, "/migration", "text/html"));
-    redis.set_available(true);
-    cluster.until("the flip is safe again", || preflight().safe);
-
-    // The runtime file rejects stores that are not configured, including the kinds that stand in for custom stores.
-    for wrong in ["inmemory", "multi", "mysql", "consul"] {
-        file.write(&format!("multi_kv_config: {{ primary: {wrong} }}\n"));
-        let error = || cluster.node(0).runtime_config().unwrap().last_error.clone().unwrap_or_default();
-        cluster.until("the file is refused", || error().contains(&format!("no store `{wrong}`")));
-        assert!(error().ends_with("postgres, redis") && all_read(&cluster, "postgres"), "{}", error());
-    }
-
-    file.write("multi_kv_config: { mirror_enabled: true, primary: redis }\n");
-    cluster.until("all nodes have flipped", || all_read(&cluster, "redis"));
-    let status = get_json(&cluster, "/api/v1/migration");
-    assert_eq!([&status["primary_name"], &status["secondary_name"]], ["redis", "postgres"]);
-    assert_eq!(status["store_names"], json!({ "multi": "postgres", "inmemory": "redis" }));
-    let history = get(&cluster, "/api/v1/migration/history", "application/json");
-    assert!(history.contains("flipped from postgres to redis"), "{history}");
-    let metrics = cluster.run(async { cluster.node(0).metrics() });
-    assert!(metrics.contains("store=\"redis\"} 1") && metrics.contains("store=\"postgres\"} 0"), "{metrics}");
-
-    file.remove();
-    postgres.set_available(false);
-    cluster.kill(1);
-    cluster.restart(1);
-    cluster.complete();
-    assert!(all_read(&cluster, "redis"));
-    assert!(cluster.node(1).problems().iter().any(|problem| problem.to_string().contains("which names redis")));
-    assert!(cluster.nodes().all(|node| digest(node) == before));
-}
-
-#[test]
-fn nodes_with_other_stores_block_a_guided_migration_and_the_verdict() {
-    // Try both a built-in and a custom store. A node with only built-in stores writes its migration records in the
-    // format of earlier releases.
-    for other in ["inmemory", "postgres"] {
-        let file = RuntimeFile::new("multi_kv_config: { mirror_enabled: true, primary: memberlist }\n");
-        let path = file.path();
-        let (builder, _) = migrating(3, ["redis", "memberlist"], move |number, config| {
-            config.migration.enabled = true;
-            config.runtime_config.file = vec![path.clone()];
-            if number == 2 {
-                config.kv.set_multi(name(other), StoreKind::Memberlist);
-            }
-        });
-        let cluster = builder.start();
-        for (leader, blocker) in [(0, "node-2"), (2, "node-0")] {
-            let order = GuideOrder { back: true, ..GuideOrder::to(Stage::Shadow) };
-            let refused = cluster.run(cluster.node(leader).guide_strict(order)).unwrap_err().to_string();
-            assert!(refused.contains("have not reported") && refused.contains(blocker), "{refused}");
-        }
-        assert!(all_read(&cluster, "memberlist"));
-        let nodes: Vec<_> = cluster.nodes().map(|node| node.preflight().unwrap()).collect();
-        let blockers = Preflight::verdict(&nodes.iter().collect::<Vec<_>>(), &[]).blockers;
-        assert!(blockers.iter().any(|it| it.to_string().contains("the nodes have different stores")), "{blockers:?}");
-    }
-}
-
 fn load(text: &str, custom: &[&str]) -> Result<Config, String> {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("annulus.yaml");
@@ -261,6 +182,88 @@ mod slow {
             );
             let is_saved = |file: &str| directory.path().join("0").join(file).exists();
             assert!(is_saved(&format!("migration.{to}.redis.json")) && !is_saved("migration.json"));
+        }
+    }
+
+    #[test]
+    fn the_runtime_file_and_its_saved_copy_select_between_two_custom_stores() {
+        let file = RuntimeFile::new("multi_kv_config: { mirror_enabled: true }\n");
+        let path = file.path();
+        let directory = file.directory().to_owned();
+        let (builder, [redis, postgres]) = migrating(3, ["postgres", "redis"], move |number, config| {
+            config.runtime_config.file = vec![path.clone()];
+            config.node.data_dir = directory.join(number.to_string()).display().to_string();
+            config.rings[0].unregister_on_shutdown = false;
+        });
+        let mut cluster = builder.start();
+        let before = digest(cluster.node(0));
+        let preflight = || cluster.node(0).preflight().unwrap();
+        cluster.until("the flip is safe", || preflight().safe);
+        preflight().gates.iter().for_each(|gate| assert_no_placeholder(&gate.reason));
+
+        redis.set_available(false);
+        let is_queued = |node: &Node| node.problems().iter().any(|it| it.to_string().contains("queued for redis"));
+        cluster.until("the mirror is behind", || is_queued(cluster.node(0)));
+        preflight().gates.iter().for_each(|gate| assert_no_placeholder(&gate.reason));
+        assert_no_placeholder(&get(&cluster, "/migration", "text/html"));
+        redis.set_available(true);
+        cluster.until("the flip is safe again", || preflight().safe);
+
+        // The runtime file rejects stores that are not configured, including the kinds that stand in for custom stores.
+        for wrong in ["inmemory", "multi", "mysql", "consul"] {
+            file.write(&format!("multi_kv_config: {{ primary: {wrong} }}\n"));
+            let error = || cluster.node(0).runtime_config().unwrap().last_error.clone().unwrap_or_default();
+            cluster.until("the file is refused", || error().contains(&format!("no store `{wrong}`")));
+            assert!(error().ends_with("postgres, redis") && all_read(&cluster, "postgres"), "{}", error());
+        }
+
+        file.write("multi_kv_config: { mirror_enabled: true, primary: redis }\n");
+        cluster.until("all nodes have flipped", || all_read(&cluster, "redis"));
+        let status = get_json(&cluster, "/api/v1/migration");
+        assert_eq!([&status["primary_name"], &status["secondary_name"]], ["redis", "postgres"]);
+        assert_eq!(status["store_names"], json!({ "multi": "postgres", "inmemory": "redis" }));
+        let history = get(&cluster, "/api/v1/migration/history", "application/json");
+        assert!(history.contains("flipped from postgres to redis"), "{history}");
+        let metrics = cluster.run(async { cluster.node(0).metrics() });
+        assert!(metrics.contains("store=\"redis\"} 1") && metrics.contains("store=\"postgres\"} 0"), "{metrics}");
+
+        file.remove();
+        postgres.set_available(false);
+        cluster.kill(1);
+        cluster.restart(1);
+        cluster.complete();
+        assert!(all_read(&cluster, "redis"));
+        assert!(cluster.node(1).problems().iter().any(|problem| problem.to_string().contains("which names redis")));
+        assert!(cluster.nodes().all(|node| digest(node) == before));
+    }
+
+    #[test]
+    fn nodes_with_other_stores_block_a_guided_migration_and_the_verdict() {
+        // Try both a built-in and a custom store. A node with only built-in stores writes its migration records in the
+        // format of earlier releases.
+        for other in ["inmemory", "postgres"] {
+            let file = RuntimeFile::new("multi_kv_config: { mirror_enabled: true, primary: memberlist }\n");
+            let path = file.path();
+            let (builder, _) = migrating(3, ["redis", "memberlist"], move |number, config| {
+                config.migration.enabled = true;
+                config.runtime_config.file = vec![path.clone()];
+                if number == 2 {
+                    config.kv.set_multi(name(other), StoreKind::Memberlist);
+                }
+            });
+            let cluster = builder.start();
+            for (leader, blocker) in [(0, "node-2"), (2, "node-0")] {
+                let order = GuideOrder { back: true, ..GuideOrder::to(Stage::Shadow) };
+                let refused = cluster.run(cluster.node(leader).guide_strict(order)).unwrap_err().to_string();
+                assert!(refused.contains("have not reported") && refused.contains(blocker), "{refused}");
+            }
+            assert!(all_read(&cluster, "memberlist"));
+            let nodes: Vec<_> = cluster.nodes().map(|node| node.preflight().unwrap()).collect();
+            let blockers = Preflight::verdict(&nodes.iter().collect::<Vec<_>>(), &[]).blockers;
+            assert!(
+                blockers.iter().any(|it| it.to_string().contains("the nodes have different stores")),
+                "{blockers:?}"
+            );
         }
     }
 }

@@ -62,26 +62,6 @@ fn guided_migration_flips_the_canary_first_and_rolls_back() {
 }
 
 #[test]
-fn ack_is_removed_on_leave_and_rewritten_if_deleted_while_the_node_is_live() {
-    let mut cluster = guided::fleet(NODES, 4);
-    cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
-    wait_for(&cluster, 0, Stage::Flipped);
-    // After the flip all nodes read from gossip, so list their acknowledgements (`answers/`) there.
-    let prefix = format!("{}annulus-migration/answers/", cluster.node(0).config().kv.prefix);
-    let answers = |cluster: &Cluster| cluster.run(cluster.node(0).store().list(&prefix)).unwrap().len();
-    assert_eq!(answers(&cluster), NODES);
-    cluster.leave(3);
-    cluster.until("the answer of node-3 is gone", || answers(&cluster) == NODES - 1);
-    let fleet = cluster.run(cluster.node(0).guide_status()).unwrap().fleet;
-    assert!(fleet.gone.is_empty(), "a node that left is not listed as gone: {fleet:#?}");
-
-    cluster.run(cluster.node(0).store().delete(&format!("{prefix}node-1"))).unwrap();
-    cluster.until("node-1 has answered again", || answers(&cluster) == NODES - 1);
-    cluster.advance(5 * SECOND);
-    assert_eq!(answers(&cluster), NODES - 1);
-}
-
-#[test]
 fn one_of_two_concurrent_leaders_is_rejected() {
     let mut cluster = guided::fleet(NODES, 5);
     // Restart node-3 to delay both leaders. Each sees that there is no decision yet, then waits for node-3's first
@@ -241,5 +221,25 @@ mod slow {
         assert!(cluster.node(3).problems().iter().any(|problem| problem.code == "migration_forgotten"));
         cluster.heal();
         cluster.until("gossip tells it", || primary(cluster.node(3)) == StoreKind::Memberlist);
+    }
+
+    #[test]
+    fn ack_is_removed_on_leave_and_rewritten_if_deleted_while_the_node_is_live() {
+        let mut cluster = guided::fleet(NODES, 4);
+        cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
+        wait_for(&cluster, 0, Stage::Flipped);
+        // After the flip all nodes read from gossip, so list their acknowledgements (`answers/`) there.
+        let prefix = format!("{}annulus-migration/answers/", cluster.node(0).config().kv.prefix);
+        let answers = |cluster: &Cluster| cluster.run(cluster.node(0).store().list(&prefix)).unwrap().len();
+        assert_eq!(answers(&cluster), NODES);
+        cluster.leave(3);
+        cluster.until("the answer of node-3 is gone", || answers(&cluster) == NODES - 1);
+        let fleet = cluster.run(cluster.node(0).guide_status()).unwrap().fleet;
+        assert!(fleet.gone.is_empty(), "a node that left is not listed as gone: {fleet:#?}");
+
+        cluster.run(cluster.node(0).store().delete(&format!("{prefix}node-1"))).unwrap();
+        cluster.until("node-1 has answered again", || answers(&cluster) == NODES - 1);
+        cluster.advance(5 * SECOND);
+        assert_eq!(answers(&cluster), NODES - 1);
     }
 }

@@ -90,18 +90,6 @@ fn background_requests_stay_within_the_rate() {
 }
 
 #[test]
-fn a_store_whose_listings_and_batches_exceed_the_timeout_is_migrated() {
-    let fleet = Fleet::start(1, 200, "memberlist", |_| {});
-    fleet.old.state().time_per_key = Duration::from_millis(100);
-    fleet.old.state().time_per_listing = 5 * SECOND;
-    fleet.mirror();
-    fleet.wait_until_safe();
-
-    let report = fleet.cluster.run(fleet.cluster.node(0).parity()).unwrap().unwrap();
-    assert!(report.equal && report.keys.secondary > 200, "{report:?}");
-}
-
-#[test]
 fn the_backfill_names_the_current_error() {
     let fleet = Fleet::start(1, 100, "memberlist", |_| {});
     fleet.old.state().rejects_every = Some(1);
@@ -216,5 +204,17 @@ mod slow {
         fleet.wait_until_safe();
         let keys_read = fleet.old.state().keys_read;
         assert_eq!(keys_read / KEYS, 2 * NODES, "one backfill and one comparison on each node");
+    }
+
+    #[test]
+    fn a_store_whose_listings_and_batches_exceed_the_timeout_is_migrated() {
+        let fleet = Fleet::start(1, 200, "memberlist", |_| {});
+        fleet.old.state().time_per_key = Duration::from_millis(100);
+        fleet.old.state().time_per_listing = 5 * SECOND;
+        fleet.mirror();
+        fleet.wait_until_safe();
+
+        let report = fleet.cluster.run(fleet.cluster.node(0).parity()).unwrap().unwrap();
+        assert!(report.equal && report.keys.secondary > 200, "{report:?}");
     }
 }

@@ -208,17 +208,21 @@ async fn shadow_lookup_mismatches_are_counted_and_reported() {
     fleet.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_started_on_gossip_verifies_its_backfill_only_after_joining() {
-    let runtime = RuntimeFile::new(FLIPPED);
-    let mut fleet = fleet(&runtime, false).await;
-    fleet.primary(StoreKind::Memberlist).await;
-    fleet.mirrored().await;
-    for number in 4..=6 {
-        let node = fleet.add(number).await;
-        until("its backfill is through", async || node.migration().unwrap().backfill.verified).await;
-        let backfill = node.migration().unwrap().backfill;
-        assert!(backfill.keys >= 1, "an empty backfill was verified: {backfill:?}");
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn node_started_on_gossip_verifies_its_backfill_only_after_joining() {
+        let runtime = RuntimeFile::new(FLIPPED);
+        let mut fleet = fleet(&runtime, false).await;
+        fleet.primary(StoreKind::Memberlist).await;
+        fleet.mirrored().await;
+        for number in 4..=6 {
+            let node = fleet.add(number).await;
+            until("its backfill is through", async || node.migration().unwrap().backfill.verified).await;
+            let backfill = node.migration().unwrap().backfill;
+            assert!(backfill.keys >= 1, "an empty backfill was verified: {backfill:?}");
+        }
+        fleet.stop().await;
     }
-    fleet.stop().await;
 }

@@ -263,37 +263,6 @@ async fn cas_callback_runs_in_the_calling_task_and_may_block_read_or_panic() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_writers_to_one_key_all_succeed() {
-    for store in [StoreKind::Memberlist, StoreKind::InMemory, StoreKind::Multi] {
-        let mut fleet = Fleet::empty(move |_, config| stores(config, store));
-        let node = start(&mut fleet, 2).await;
-        let writers = (0..40).map(|writer| {
-            let node = node.clone();
-            tokio::spawn(async move {
-                for number in 0..4 {
-                    let entry = format!("{writer}-{number}");
-                    let insert = |old: Option<Note>| {
-                        let mut note = old.unwrap_or_default();
-                        let total = note.0.get("total").copied().unwrap_or_default();
-                        note.0.insert("total".to_owned(), total + 1);
-                        note.0.insert(entry.clone(), 1);
-                        Ok(Some(note))
-                    };
-                    notes(&node).cas("hot", insert).await.unwrap();
-                }
-            })
-        });
-        for writer in writers.collect::<Vec<_>>() {
-            tokio::time::timeout(WAIT_TIMEOUT, writer).await.expect("no writer should starve").unwrap();
-        }
-        // Each update saw the result of the previous one, so none is lost.
-        assert_eq!(count(&node, "hot", "total").await, Some(160), "{store:?}");
-        assert_eq!(notes(&node).get("hot").await.unwrap().unwrap().0.len(), 161);
-        fleet.stop().await;
-    }
-}
-
 /// Returns the future's result, which must arrive before a deadline.
 async fn ends<T>(what: &str, wait: impl Future<Output = T>) -> T {
     tokio::time::timeout(WAIT_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("{what} hangs"))
@@ -515,5 +484,36 @@ mod slow {
             until("it can be read", async || matches!(notes(node).get("decode").await, Ok(Some(_)))).await;
         }
         fleet.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn concurrent_writers_to_one_key_all_succeed() {
+        for store in [StoreKind::Memberlist, StoreKind::InMemory, StoreKind::Multi] {
+            let mut fleet = Fleet::empty(move |_, config| stores(config, store));
+            let node = start(&mut fleet, 2).await;
+            let writers = (0..40).map(|writer| {
+                let node = node.clone();
+                tokio::spawn(async move {
+                    for number in 0..4 {
+                        let entry = format!("{writer}-{number}");
+                        let insert = |old: Option<Note>| {
+                            let mut note = old.unwrap_or_default();
+                            let total = note.0.get("total").copied().unwrap_or_default();
+                            note.0.insert("total".to_owned(), total + 1);
+                            note.0.insert(entry.clone(), 1);
+                            Ok(Some(note))
+                        };
+                        notes(&node).cas("hot", insert).await.unwrap();
+                    }
+                })
+            });
+            for writer in writers.collect::<Vec<_>>() {
+                tokio::time::timeout(WAIT_TIMEOUT, writer).await.expect("no writer should starve").unwrap();
+            }
+            // Each update saw the result of the previous one, so none is lost.
+            assert_eq!(count(&node, "hot", "total").await, Some(160), "{store:?}");
+            assert_eq!(notes(&node).get("hot").await.unwrap().unwrap().0.len(), 161);
+            fleet.stop().await;
+        }
     }
 }

@@ -89,21 +89,6 @@ fn a_type_that_is_registered_after_the_start_is_read_in_full() {
 }
 
 #[test]
-fn the_last_source_delays_its_leave_and_reports_if_that_was_not_enough() {
-    for (leave_timeout, is_enough) in [(60 * SECOND, true), (10 * SECOND, false)] {
-        let mut cluster =
-            filled(small_pages(1).configure(move |_, config| config.memberlist.leave_timeout = leave_timeout));
-        let number = add_distant(&mut cluster);
-        cluster.advance(3 * SECOND);
-
-        let report = cluster.leave(0).join("; ");
-        assert_eq!(count(&cluster, number) == KEYS, is_enough);
-        assert_eq!(report.contains("\"limits/\" may be lost, because node-1"), !is_enough, "{report}");
-        assert_eq!(problem(&cluster, number, "catch_up_incomplete").is_none(), is_enough);
-    }
-}
-
-#[test]
 fn a_node_with_smaller_limits_says_so_and_fails_reads_until_the_wait_is_skipped() {
     let limit = |number, config: &mut Config| config.memberlist.max_keys = if number == 2 { 50 } else { 1000 };
     let mut cluster = filled(small_pages(2).configure(limit));
@@ -241,5 +226,20 @@ mod slow {
         assert_eq!(healthy(cluster.node(2)), 1);
         assert_eq!(cluster.node(2).ring(RING).unwrap().snapshot().instances().len(), 3);
         assert!(problem(&cluster, 2, "auto_forget_held_back").unwrap().contains("receives no heartbeats"));
+    }
+
+    #[test]
+    fn the_last_source_delays_its_leave_and_reports_if_that_was_not_enough() {
+        for (leave_timeout, is_enough) in [(60 * SECOND, true), (10 * SECOND, false)] {
+            let mut cluster =
+                filled(small_pages(1).configure(move |_, config| config.memberlist.leave_timeout = leave_timeout));
+            let number = add_distant(&mut cluster);
+            cluster.advance(3 * SECOND);
+
+            let report = cluster.leave(0).join("; ");
+            assert_eq!(count(&cluster, number) == KEYS, is_enough);
+            assert_eq!(report.contains("\"limits/\" may be lost, because node-1"), !is_enough, "{report}");
+            assert_eq!(problem(&cluster, number, "catch_up_incomplete").is_none(), is_enough);
+        }
     }
 }

@@ -173,22 +173,6 @@ fn suspicions(event: &NodeEvent) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn consecutive_large_map_writes_cause_no_suspicion() {
-    let fleet = two_nodes().await;
-    let mut events: Vec<_> = fleet.nodes.iter().map(Node::events).collect();
-    let key = format!("{JSON_PREFIX}x");
-    for text in ["one", "two"] {
-        put(&fleet.nodes[0], &key, ENTRIES, text).await.unwrap();
-    }
-    until("the other node has it", async || has(&fleet.nodes[1], &key, "two").await == ENTRIES).await;
-    for events in &mut events {
-        let seen: Vec<_> = std::iter::from_fn(|| events.next().now_or_never().flatten()).filter(suspicions).collect();
-        assert!(seen.is_empty(), "{seen:?}");
-    }
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_updates_from_an_unknown_peer_cause_no_suspicion() {
     let fleet = two_nodes().await;
     let mut events: Vec<_> = fleet.nodes.iter().map(Node::events).collect();
@@ -382,6 +366,23 @@ mod slow {
         };
         one.store().cas("big/a", Box::new(smaller)).await.unwrap();
         until_with_state("nothing is left out", || one.problems(), async || left_out(&one).is_empty()).await;
+        fleet.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn consecutive_large_map_writes_cause_no_suspicion() {
+        let fleet = two_nodes().await;
+        let mut events: Vec<_> = fleet.nodes.iter().map(Node::events).collect();
+        let key = format!("{JSON_PREFIX}x");
+        for text in ["one", "two"] {
+            put(&fleet.nodes[0], &key, ENTRIES, text).await.unwrap();
+        }
+        until("the other node has it", async || has(&fleet.nodes[1], &key, "two").await == ENTRIES).await;
+        for events in &mut events {
+            let seen: Vec<_> =
+                std::iter::from_fn(|| events.next().now_or_never().flatten()).filter(suspicions).collect();
+            assert!(seen.is_empty(), "{seen:?}");
+        }
         fleet.stop().await;
     }
 }

@@ -83,15 +83,6 @@ fn a_loss_is_reported_through_new_writes_and_restarts_until_it_is_accepted() {
 }
 
 #[test]
-fn a_rolling_restart_is_no_loss_even_on_a_node_without_seeds() {
-    let mut cluster = start(|number, config| config.memberlist.join_members.truncate(number));
-    for number in ALL {
-        restart(&mut cluster, &[number]);
-        (0..8).for_each(|_| assert!(reporters(&cluster).is_empty(), "after the restart of node {number}"));
-    }
-}
-
-#[test]
 fn deleting_all_values_just_before_a_full_stop_is_no_loss() {
     let mut cluster = start(|_, _| {});
     delete(&cluster, "a");
@@ -129,6 +120,15 @@ mod slow {
             cluster.advance(absence);
             cluster.restart(2);
             assert!(reporters(&cluster).is_empty(), "{absence:?}");
+        }
+    }
+
+    #[test]
+    fn a_rolling_restart_is_no_loss_even_on_a_node_without_seeds() {
+        let mut cluster = start(|number, config| config.memberlist.join_members.truncate(number));
+        for number in ALL {
+            restart(&mut cluster, &[number]);
+            (0..8).for_each(|_| assert!(reporters(&cluster).is_empty(), "after the restart of node {number}"));
         }
     }
 }

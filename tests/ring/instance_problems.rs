@@ -283,11 +283,6 @@ async fn duplicate_instance_id_is_reported_in_the_memory_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn duplicate_instance_id_is_reported_over_gossip() {
-    two_with_one_id(|_, _| ()).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn duplicate_instance_id_is_reported_in_consul() {
     let Some(consul) = annulus_testkit::servers::consul::Consul::start() else { return };
     let host = consul.host();
@@ -448,5 +443,10 @@ mod slow {
             config.memberlist.pull_push_interval = Some(Duration::from_secs(8));
         })
         .await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn duplicate_instance_id_is_reported_over_gossip() {
+        two_with_one_id(|_, _| ()).await;
     }
 }

@@ -94,58 +94,6 @@ fn first_node_of_a_fleet_is_starting_until_the_heartbeat_timeout_ends() {
 }
 
 #[test]
-fn ring_never_looks_healthy_between_a_death_in_gossip_and_the_heartbeat_timeout() {
-    for (strategy, killed) in [(LookupStrategy::Annulus, 2..5), (LookupStrategy::Dskit, 4..5)] {
-        let configure = move |_: usize, config: &mut annulus::Config| {
-            config.memberlist.join_members.truncate(1);
-            config.rings[0].lookup_strategy = strategy;
-        };
-        let mut cluster = Cluster::builder(5).configure(configure).start();
-        wait_for_health(&cluster, Health::Healthy, &[]);
-        killed.clone().for_each(|number| cluster.kill(number));
-        let node = cluster.node(0);
-        let live = || node.members().list.iter().filter(|member| member.is_live()).count();
-        cluster.until("gossip has declared the deaths", || live() == 5 - killed.len());
-        cluster.advance(Duration::from_secs(2));
-        assert!(node.verdict().summary.starts_with("Gossip has declared node-"), "{:?}", node.verdict());
-        for _ in 0..70 {
-            let has_problem = codes(node).iter().any(|code| code.starts_with("ring_"));
-            assert!(node.verdict().health != Health::Healthy && has_problem, "{strategy:?}: {:?}", node.verdict());
-            cluster.advance(Duration::from_secs(1));
-        }
-        assert_eq!(node.verdict().rings[0].dead_instances, killed.len());
-    }
-}
-
-#[test]
-fn rolling_restart_and_shutdown_raise_no_problem() {
-    for unregister in [false, true] {
-        let configure = move |_: usize, config: &mut annulus::Config| {
-            config.memberlist.join_members.truncate(1);
-            config.rings[0].unregister_on_shutdown = unregister;
-        };
-        let mut cluster = Cluster::builder(3).configure(configure).start();
-        wait_for_health(&cluster, Health::Healthy, &[]);
-        let mut events = cluster.node(0).events();
-        for number in [1, 2] {
-            cluster.leave(number);
-            cluster.advance(Duration::from_secs(20));
-            assert_eq!(cluster.node(0).verdict().health, Health::Degraded);
-            cluster.restart(number);
-            wait_for_health(&cluster, Health::Healthy, &[]);
-        }
-        for number in [2, 1, 0] {
-            cluster.advance(Duration::from_secs(2));
-            cluster.leave(number);
-        }
-        while let Some(event) = events.next().now_or_never().flatten() {
-            // The only expected problem is `alone`, which the last remaining node reports.
-            assert!(!matches!(&event, NodeEvent::ProblemBegan { code, .. } if *code != "alone"), "{event:?}");
-        }
-    }
-}
-
-#[test]
 fn node_that_stays_unready_stops_counting_as_starting() {
     let configure = |_: usize, config: &mut annulus::Config| {
         config.memberlist.join_members.clear();
@@ -271,5 +219,57 @@ mod slow {
         cluster.complete();
         cluster.advance(3 * MINUTE);
         assert_eq!(cluster.nodes().filter_map(suspected_merge).next(), None);
+    }
+
+    #[test]
+    fn ring_never_looks_healthy_between_a_death_in_gossip_and_the_heartbeat_timeout() {
+        for (strategy, killed) in [(LookupStrategy::Annulus, 2..5), (LookupStrategy::Dskit, 4..5)] {
+            let configure = move |_: usize, config: &mut annulus::Config| {
+                config.memberlist.join_members.truncate(1);
+                config.rings[0].lookup_strategy = strategy;
+            };
+            let mut cluster = Cluster::builder(5).configure(configure).start();
+            wait_for_health(&cluster, Health::Healthy, &[]);
+            killed.clone().for_each(|number| cluster.kill(number));
+            let node = cluster.node(0);
+            let live = || node.members().list.iter().filter(|member| member.is_live()).count();
+            cluster.until("gossip has declared the deaths", || live() == 5 - killed.len());
+            cluster.advance(Duration::from_secs(2));
+            assert!(node.verdict().summary.starts_with("Gossip has declared node-"), "{:?}", node.verdict());
+            for _ in 0..70 {
+                let has_problem = codes(node).iter().any(|code| code.starts_with("ring_"));
+                assert!(node.verdict().health != Health::Healthy && has_problem, "{strategy:?}: {:?}", node.verdict());
+                cluster.advance(Duration::from_secs(1));
+            }
+            assert_eq!(node.verdict().rings[0].dead_instances, killed.len());
+        }
+    }
+
+    #[test]
+    fn rolling_restart_and_shutdown_raise_no_problem() {
+        for unregister in [false, true] {
+            let configure = move |_: usize, config: &mut annulus::Config| {
+                config.memberlist.join_members.truncate(1);
+                config.rings[0].unregister_on_shutdown = unregister;
+            };
+            let mut cluster = Cluster::builder(3).configure(configure).start();
+            wait_for_health(&cluster, Health::Healthy, &[]);
+            let mut events = cluster.node(0).events();
+            for number in [1, 2] {
+                cluster.leave(number);
+                cluster.advance(Duration::from_secs(20));
+                assert_eq!(cluster.node(0).verdict().health, Health::Degraded);
+                cluster.restart(number);
+                wait_for_health(&cluster, Health::Healthy, &[]);
+            }
+            for number in [2, 1, 0] {
+                cluster.advance(Duration::from_secs(2));
+                cluster.leave(number);
+            }
+            while let Some(event) = events.next().now_or_never().flatten() {
+                // The only expected problem is `alone`, which the last remaining node reports.
+                assert!(!matches!(&event, NodeEvent::ProblemBegan { code, .. } if *code != "alone"), "{event:?}");
+            }
+        }
     }
 }

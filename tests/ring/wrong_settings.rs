@@ -84,20 +84,6 @@ fn a_first_node_without_seeds_has_no_notice_once_others_have_joined() {
     assert!(!cluster.nodes().any(has_seed_notice));
 }
 
-#[test]
-fn a_migrating_node_without_seeds_is_not_healthy_beside_other_instances() {
-    let builder = Cluster::builder(3).backend("central", MemoryBackend::default());
-    let cluster = with_wrong_node(builder, |config| {
-        config.kv.set_multi("central".parse::<StoreName>().unwrap(), StoreKind::Memberlist);
-        config.migration.enabled = true;
-        config.memberlist.join_members.clear();
-    });
-    let text = steady_problem(&cluster, WRONG, "alone");
-    assert!(text.contains("node-0, node-1 and node-2") && text.contains("memberlist.join_members"), "{text}");
-    assert_eq!(cluster.node(WRONG).verdict().health, Health::Degraded);
-    assert!(cluster.node(WRONG).ready().is_ok());
-}
-
 mod slow {
     use super::*;
 
@@ -176,5 +162,19 @@ mod slow {
             cluster.skew(WRONG, 0);
             cluster.until("the fleet is healthy", || is_healthy(&cluster));
         }
+    }
+
+    #[test]
+    fn a_migrating_node_without_seeds_is_not_healthy_beside_other_instances() {
+        let builder = Cluster::builder(3).backend("central", MemoryBackend::default());
+        let cluster = with_wrong_node(builder, |config| {
+            config.kv.set_multi("central".parse::<StoreName>().unwrap(), StoreKind::Memberlist);
+            config.migration.enabled = true;
+            config.memberlist.join_members.clear();
+        });
+        let text = steady_problem(&cluster, WRONG, "alone");
+        assert!(text.contains("node-0, node-1 and node-2") && text.contains("memberlist.join_members"), "{text}");
+        assert_eq!(cluster.node(WRONG).verdict().health, Health::Degraded);
+        assert!(cluster.node(WRONG).ready().is_ok());
     }
 }

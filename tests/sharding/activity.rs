@@ -55,52 +55,58 @@ fn a_deadlocked_actor_is_named_but_busy_and_idle_ones_are_not() {
     assert_eq!((stuck(), table.status().counters.cancelled), (None, 0));
 }
 
-#[test]
-fn a_stuck_actor_is_restarted_on_request_and_its_queued_asks_reach_the_new_one() {
-    for has_leases in [false, true] {
-        let cluster = Cluster::new(2);
-        let store = MemoryBackend::default();
-        let [sender, owner] = start(&cluster, |table| {
-            let table = table.stuck_after(3 * SECOND).restart_stuck();
-            if has_leases { table.leases(store.clone(), 10 * SECOND) } else { table }
-        });
-        let key = keys_on(&sender, 1)[0];
-        let (hung, queued) =
-            cluster.run(futures_util::future::join(sender.ask(key, Do::Hang), sender.ask(key, Append(0))));
-        assert_eq!((hung.unwrap_err().kind(), queued), (MessageErrorKind::Interrupted, Ok(1)));
-        cluster.advance(60 * SECOND);
-        assert_eq!((owner.status().counters.cancelled, owner.status().problem), (1, None));
-    }
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn every_node_shows_the_rates_and_the_hottest_shards() {
-    let cluster = Cluster::new(2);
-    let tables: [_; 2] = start(&cluster, |table| table);
-    let table = tables[0].clone();
-    let [warm, hot] = [0, 1].map(|owner| keys_on(&tables[0], owner)[0]);
-    let load = cluster.spawn(0, async move {
-        loop {
-            let _routed = table.locate(warm).await.unwrap();
-            table.local(warm).unwrap().send(Do::List).await.unwrap();
-            table.ask(hot, Do::List).await.unwrap();
-            table.tell(hot, Do::List).await.unwrap();
-            sleep(SECOND / 10).await;
+    #[test]
+    fn a_stuck_actor_is_restarted_on_request_and_its_queued_asks_reach_the_new_one() {
+        for has_leases in [false, true] {
+            let cluster = Cluster::new(2);
+            let store = MemoryBackend::default();
+            let [sender, owner] = start(&cluster, |table| {
+                let table = table.stuck_after(3 * SECOND).restart_stuck();
+                if has_leases { table.leases(store.clone(), 10 * SECOND) } else { table }
+            });
+            let key = keys_on(&sender, 1)[0];
+            let (hung, queued) =
+                cluster.run(futures_util::future::join(sender.ask(key, Do::Hang), sender.ask(key, Append(0))));
+            assert_eq!((hung.unwrap_err().kind(), queued), (MessageErrorKind::Interrupted, Ok(1)));
+            cluster.advance(60 * SECOND);
+            assert_eq!((owner.status().counters.cancelled, owner.status().problem), (1, None));
         }
-    });
-    cluster.advance(60 * SECOND);
-    let [warm, hot] = [warm, hot].map(|key| tables[0].shard_of(key));
-    for status in tables.iter().map(|table| table.status()) {
-        let per_second: Vec<_> =
-            status.hottest(5).iter().map(|one| (one.shard, (one.requests_per_minute.unwrap() + 30) / 60)).collect();
-        assert_eq!(per_second, [(hot, 20), (warm, 10)]);
     }
-    let mut request = in_process(Method::GET, "/shards", String::new()).unwrap();
-    request.headers_mut().insert(reqwest::header::ACCEPT, "text/html".parse().unwrap());
-    let page =
-        cluster.run(async { Api::new(cluster.node(0).clone()).handle(request).await.into_body().collect().await });
-    assert!(String::from_utf8_lossy(&page.unwrap().to_bytes()).contains(&format!("Hottest shards</dt><dd>{hot} (")));
-    load.abort();
-    cluster.advance(60 * SECOND);
-    assert!(tables[0].status().shards.iter().all(|shard| shard.requests_per_minute == Some(0)));
+
+    #[test]
+    fn every_node_shows_the_rates_and_the_hottest_shards() {
+        let cluster = Cluster::new(2);
+        let tables: [_; 2] = start(&cluster, |table| table);
+        let table = tables[0].clone();
+        let [warm, hot] = [0, 1].map(|owner| keys_on(&tables[0], owner)[0]);
+        let load = cluster.spawn(0, async move {
+            loop {
+                let _routed = table.locate(warm).await.unwrap();
+                table.local(warm).unwrap().send(Do::List).await.unwrap();
+                table.ask(hot, Do::List).await.unwrap();
+                table.tell(hot, Do::List).await.unwrap();
+                sleep(SECOND / 10).await;
+            }
+        });
+        cluster.advance(60 * SECOND);
+        let [warm, hot] = [warm, hot].map(|key| tables[0].shard_of(key));
+        for status in tables.iter().map(|table| table.status()) {
+            let per_second: Vec<_> =
+                status.hottest(5).iter().map(|one| (one.shard, (one.requests_per_minute.unwrap() + 30) / 60)).collect();
+            assert_eq!(per_second, [(hot, 20), (warm, 10)]);
+        }
+        let mut request = in_process(Method::GET, "/shards", String::new()).unwrap();
+        request.headers_mut().insert(reqwest::header::ACCEPT, "text/html".parse().unwrap());
+        let page =
+            cluster.run(async { Api::new(cluster.node(0).clone()).handle(request).await.into_body().collect().await });
+        assert!(
+            String::from_utf8_lossy(&page.unwrap().to_bytes()).contains(&format!("Hottest shards</dt><dd>{hot} ("))
+        );
+        load.abort();
+        cluster.advance(60 * SECOND);
+        assert!(tables[0].status().shards.iter().all(|shard| shard.requests_per_minute == Some(0)));
+    }
 }

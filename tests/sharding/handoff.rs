@@ -90,25 +90,6 @@ fn a_paused_and_an_isolated_node_get_events_and_their_shards_back() {
     service.settle(&cluster, &[0, 1, 2]);
 }
 
-#[test]
-fn a_node_that_has_reached_no_seed_takes_no_shards() {
-    let mut cluster = Cluster::new(2);
-    // Cut off the new node before it starts. Its seed list includes itself, which must not count as reaching a seed.
-    cluster.cut(&[2], &[0, 1]);
-    let number = cluster.add();
-    let service = Service::default();
-    service.join(&cluster, number, |builder| builder.max_waiting(1));
-    cluster.advance(SECOND * 300);
-    let table = service.table(number);
-    assert!(table.status().problem.unwrap().contains("has not joined"));
-    let (first, second) = cluster.run(async { tokio::join!(table.locate(1), table.locate(2)) });
-    assert!(
-        matches!(first, Err(ShardError::Timeout { .. })) && matches!(second, Err(ShardError::TooManyWaiting { .. }))
-    );
-    cluster.heal();
-    service.settle(&cluster, &[number]);
-}
-
 struct Recorder(&'static str, Arc<Mutex<Vec<String>>>);
 
 impl Actor for Recorder {
@@ -296,5 +277,26 @@ mod slow {
         assert!(
             cluster.nodes().all(|node| node.problems().iter().all(|problem| !problem.code.starts_with("sharding")))
         );
+    }
+
+    #[test]
+    fn a_node_that_has_reached_no_seed_takes_no_shards() {
+        let mut cluster = Cluster::new(2);
+        // Cut off the new node before it starts. Its seed list includes itself, which must not count as reaching a
+        // seed.
+        cluster.cut(&[2], &[0, 1]);
+        let number = cluster.add();
+        let service = Service::default();
+        service.join(&cluster, number, |builder| builder.max_waiting(1));
+        cluster.advance(SECOND * 300);
+        let table = service.table(number);
+        assert!(table.status().problem.unwrap().contains("has not joined"));
+        let (first, second) = cluster.run(async { tokio::join!(table.locate(1), table.locate(2)) });
+        assert!(
+            matches!(first, Err(ShardError::Timeout { .. }))
+                && matches!(second, Err(ShardError::TooManyWaiting { .. }))
+        );
+        cluster.heal();
+        service.settle(&cluster, &[number]);
     }
 }

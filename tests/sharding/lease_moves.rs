@@ -133,19 +133,6 @@ fn the_data_directory_reveals_a_changed_store_after_a_full_stop_in_gossip() {
 }
 
 #[test]
-fn during_an_outage_no_node_shows_an_owner_even_if_the_claims_share_the_store() {
-    let rings: [fn(&mut Config); 2] = [|_| {}, |config| config.kv.set_store(name("old"))];
-    for ring in rings {
-        let fleet = Fleet::start("old", ring);
-        fleet.old.set_available(false);
-        fleet.cluster.advance(SECOND * 15);
-        assert_eq!(ALL.map(|number| fleet.service.table(number).status().count(ShardState::Running)), [0; 3]);
-        fleet.old.set_available(true);
-        fleet.service.settle(&fleet.cluster, &ALL);
-    }
-}
-
-#[test]
 fn unusable_lists_of_lease_stores_are_refused() {
     for (stores, reason) in [
         ("a b c", "two different"),
@@ -234,5 +221,18 @@ mod slow {
         }
         fleet.service.settle(&fleet.cluster, &ALL);
         assert!(fleet.epochs().iter().all(|epoch| *epoch > 1000));
+    }
+
+    #[test]
+    fn during_an_outage_no_node_shows_an_owner_even_if_the_claims_share_the_store() {
+        let rings: [fn(&mut Config); 2] = [|_| {}, |config| config.kv.set_store(name("old"))];
+        for ring in rings {
+            let fleet = Fleet::start("old", ring);
+            fleet.old.set_available(false);
+            fleet.cluster.advance(SECOND * 15);
+            assert_eq!(ALL.map(|number| fleet.service.table(number).status().count(ShardState::Running)), [0; 3]);
+            fleet.old.set_available(true);
+            fleet.service.settle(&fleet.cluster, &ALL);
+        }
     }
 }

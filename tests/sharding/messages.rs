@@ -47,33 +47,6 @@ impl<const KNOWN: bool> ShardMessage for Foreign<KNOWN> {
 }
 
 #[test]
-fn bad_messages_fail_at_once_and_other_calls_continue() {
-    let cluster = Cluster::new(2);
-    let [table, _] = start(&cluster, |table| table);
-    for owner in [0, 1] {
-        let keys = keys_on(&table, owner);
-        let sender = table.clone();
-        let key = keys[0];
-        let neighbour = keys[1];
-        let slow =
-            cluster.spawn(0, async move { sender.ask_within(neighbour, Do::Sleep(90 * SECOND), 99 * SECOND).await });
-        assert_eq!(failure(&cluster, table.ask(key, Foreign::<false>(1.into()))), (UnknownMessage, false, 0));
-        assert_eq!(failure(&cluster, table.tell(key, Foreign::<true>("text".into()))), (Encoding, false, 0));
-        assert_eq!(failure(&cluster, table.tell(key, Do::Repeat("x".repeat(1 << 20), 0))), (TooLarge, false, 0));
-        assert_eq!(failure(&cluster, table.ask(key, Foreign::<true>(7.into()))), (BadReply, true, 0));
-        assert_eq!(cluster.run(table.ask(keys_on(&table, 1 - owner)[2], Do::Relay(key))).unwrap(), "[7]");
-        assert_eq!(cluster.run(table.ask(key, Do::Repeat("x".repeat(1_048_000), 1))).unwrap().len(), 1_048_000);
-        assert_eq!(failure(&cluster, table.ask(key, Do::Panic)), (Interrupted, true, 0));
-        assert!(cluster.run(table.ask(key, Do::Missing)).unwrap().contains("Lost"));
-        assert_eq!(cluster.run(slow).unwrap().unwrap(), "[]");
-    }
-    assert_eq!(
-        failure(&cluster, table.ask(keys_on(&table, 1)[0], Do::Repeat("x".into(), 1 << 20))),
-        (BadReply, true, 0)
-    );
-}
-
-#[test]
 fn a_full_mailbox_rejects_only_its_own_senders_and_expired_asks_are_not_handled() {
     let cluster = Cluster::new(2);
     let [table, _] = start(&cluster, |table| table.max_queued(4, 1000));
@@ -289,5 +262,32 @@ mod slow {
             stopped.set(true);
             assert!(cluster.run(join_all(clients)).iter().all(Result::is_ok), "seed {seed}");
         }
+    }
+
+    #[test]
+    fn bad_messages_fail_at_once_and_other_calls_continue() {
+        let cluster = Cluster::new(2);
+        let [table, _] = start(&cluster, |table| table);
+        for owner in [0, 1] {
+            let keys = keys_on(&table, owner);
+            let sender = table.clone();
+            let key = keys[0];
+            let neighbour = keys[1];
+            let slow = cluster
+                .spawn(0, async move { sender.ask_within(neighbour, Do::Sleep(90 * SECOND), 99 * SECOND).await });
+            assert_eq!(failure(&cluster, table.ask(key, Foreign::<false>(1.into()))), (UnknownMessage, false, 0));
+            assert_eq!(failure(&cluster, table.tell(key, Foreign::<true>("text".into()))), (Encoding, false, 0));
+            assert_eq!(failure(&cluster, table.tell(key, Do::Repeat("x".repeat(1 << 20), 0))), (TooLarge, false, 0));
+            assert_eq!(failure(&cluster, table.ask(key, Foreign::<true>(7.into()))), (BadReply, true, 0));
+            assert_eq!(cluster.run(table.ask(keys_on(&table, 1 - owner)[2], Do::Relay(key))).unwrap(), "[7]");
+            assert_eq!(cluster.run(table.ask(key, Do::Repeat("x".repeat(1_048_000), 1))).unwrap().len(), 1_048_000);
+            assert_eq!(failure(&cluster, table.ask(key, Do::Panic)), (Interrupted, true, 0));
+            assert!(cluster.run(table.ask(key, Do::Missing)).unwrap().contains("Lost"));
+            assert_eq!(cluster.run(slow).unwrap().unwrap(), "[]");
+        }
+        assert_eq!(
+            failure(&cluster, table.ask(keys_on(&table, 1)[0], Do::Repeat("x".into(), 1 << 20))),
+            (BadReply, true, 0)
+        );
     }
 }

@@ -58,25 +58,6 @@ fn isolate<const N: usize>(seed: u64, count: usize, adjust: fn(ShardingBuilder) 
 }
 
 #[test]
-fn a_freeze_of_four_seconds_stops_no_shard() {
-    let store = Freezable::default();
-    let cluster = Cluster::new(2);
-    let tables: [Table; 2] = start(&cluster, |table| table.leases(store.clone(), LEASE));
-    let stops = || tables.each_ref().map(|table| table.status().counters.stopped);
-    let before = stops();
-    fill(&cluster, &tables[0]);
-
-    for phase in 1..15 {
-        store.set_frozen(true);
-        cluster.advance(4 * SECOND);
-        assert_entries(&cluster, &tables[0], &keys(&tables[0]), "[1]");
-        store.set_frozen(false);
-        cluster.advance(4 * SECOND + SECOND / 4 * phase);
-    }
-    assert_eq!(stops(), before);
-}
-
-#[test]
 fn a_busy_shard_gives_up_its_queue_to_keep_its_state_before_a_lapse() {
     let store = Freezable::default();
     let cluster = Cluster::new(1);
@@ -109,37 +90,6 @@ fn the_state_follows_the_shards_of_a_node_that_alone_loses_the_lease_store() {
     store.set_frozen(false);
     cluster.until("the node has shards again", || !keys_on(&table, 0).is_empty());
     assert_entries(&cluster, &table, &keys(&table), "[1, 2]");
-}
-
-#[test]
-fn a_node_behind_a_firewall_names_its_port_and_gets_no_shards() {
-    for seed in seeds(0..repetitions(4, 100)) {
-        println!("seed {seed}");
-        let store = MemoryBackend::default();
-        let adjust = |table: ShardingBuilder| if seed % 2 == 0 { table } else { table.leases(store.clone(), LEASE) };
-        let cluster = Cluster::builder(4).seed(seed);
-        let mut cluster = if seed % 4 < 2 { cluster } else { cluster.backend("central", store.clone()) }.start();
-
-        // Node 2 starts with the table, and node 3 joins later.
-        cluster.block_message_ports(2, true);
-        cluster.block_message_ports(3, true);
-        let [table, _, early] = start(&cluster, adjust);
-        fill(&cluster, &table);
-        let late = cluster.run(cluster.spawn(3, actors(adjust(builder(cluster.node(3)))).start())).unwrap().unwrap();
-        cluster.advance(40 * SECOND);
-        for (number, blocked) in [(2, early), (3, late)] {
-            assert_eq!(blocked.status().counters.started, 0);
-            let text = problem_on(&cluster, number, "sharding_degraded").unwrap();
-            assert!(text.contains("message port 1. This node accepts no shards"), "{text}");
-        }
-
-        assert_eq!(cluster.leave(3), [""; 0]);
-        cluster.block_message_ports(2, false);
-        cluster.until("the node has shards", || !keys_on(&table, 2).is_empty());
-        cluster.advance(5 * SECOND);
-        assert_eq!([0, 1, 2].map(|number| problem_on(&cluster, number, "sharding_degraded")), [None, None, None]);
-        assert_entries(&cluster, &table, &keys(&table), "[1]");
-    }
 }
 
 #[test]
@@ -224,6 +174,58 @@ mod slow {
                 assert_entries(&cluster, table, &keys(table), "[1]");
             }
             assert_eq!([0, 1, 2].map(|number| problem_on(&cluster, number, "shard_state_lost")), [None, None, None]);
+        }
+    }
+
+    #[test]
+    fn a_freeze_of_four_seconds_stops_no_shard() {
+        let store = Freezable::default();
+        let cluster = Cluster::new(2);
+        let tables: [Table; 2] = start(&cluster, |table| table.leases(store.clone(), LEASE));
+        let stops = || tables.each_ref().map(|table| table.status().counters.stopped);
+        let before = stops();
+        fill(&cluster, &tables[0]);
+
+        for phase in 1..15 {
+            store.set_frozen(true);
+            cluster.advance(4 * SECOND);
+            assert_entries(&cluster, &tables[0], &keys(&tables[0]), "[1]");
+            store.set_frozen(false);
+            cluster.advance(4 * SECOND + SECOND / 4 * phase);
+        }
+        assert_eq!(stops(), before);
+    }
+
+    #[test]
+    fn a_node_behind_a_firewall_names_its_port_and_gets_no_shards() {
+        for seed in seeds(0..repetitions(4, 100)) {
+            println!("seed {seed}");
+            let store = MemoryBackend::default();
+            let adjust =
+                |table: ShardingBuilder| if seed % 2 == 0 { table } else { table.leases(store.clone(), LEASE) };
+            let cluster = Cluster::builder(4).seed(seed);
+            let mut cluster = if seed % 4 < 2 { cluster } else { cluster.backend("central", store.clone()) }.start();
+
+            // Node 2 starts with the table, and node 3 joins later.
+            cluster.block_message_ports(2, true);
+            cluster.block_message_ports(3, true);
+            let [table, _, early] = start(&cluster, adjust);
+            fill(&cluster, &table);
+            let late =
+                cluster.run(cluster.spawn(3, actors(adjust(builder(cluster.node(3)))).start())).unwrap().unwrap();
+            cluster.advance(40 * SECOND);
+            for (number, blocked) in [(2, early), (3, late)] {
+                assert_eq!(blocked.status().counters.started, 0);
+                let text = problem_on(&cluster, number, "sharding_degraded").unwrap();
+                assert!(text.contains("message port 1. This node accepts no shards"), "{text}");
+            }
+
+            assert_eq!(cluster.leave(3), [""; 0]);
+            cluster.block_message_ports(2, false);
+            cluster.until("the node has shards", || !keys_on(&table, 2).is_empty());
+            cluster.advance(5 * SECOND);
+            assert_eq!([0, 1, 2].map(|number| problem_on(&cluster, number, "sharding_degraded")), [None, None, None]);
+            assert_entries(&cluster, &table, &keys(&table), "[1]");
         }
     }
 }

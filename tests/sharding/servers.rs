@@ -44,17 +44,6 @@ async fn shards_move_on_consul() {
     .await;
 }
 
-#[tokio::test]
-async fn shards_move_on_etcd() {
-    let Some(etcd) = Etcd::start() else { return };
-    let host = etcd.host();
-    works_with_and_without_leases(move |_, config| {
-        config.kv.store = StoreKind::Etcd;
-        config.kv.etcd.endpoints = vec![host.clone()];
-    })
-    .await;
-}
-
 mod slow {
     use super::*;
 
@@ -67,5 +56,16 @@ mod slow {
         with_dskit::wait_for_ring(&[&nodes[0], &nodes[1]], &[&peer], &["go", "node-1", "node-2"]).await;
         moves_shards(&nodes, identity).await;
         with_dskit::wait_for_ring(&[&nodes[0], &nodes[1]], &[&peer], &["go", "node-1", "node-2"]).await;
+    }
+
+    #[tokio::test]
+    async fn shards_move_on_etcd() {
+        let Some(etcd) = Etcd::start() else { return };
+        let host = etcd.host();
+        works_with_and_without_leases(move |_, config| {
+            config.kv.store = StoreKind::Etcd;
+            config.kv.etcd.endpoints = vec![host.clone()];
+        })
+        .await;
     }
 }

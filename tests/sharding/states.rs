@@ -142,30 +142,6 @@ fn text_of(shard: u32) -> String {
 }
 
 #[test]
-fn a_state_of_any_size_arrives_whole_even_if_the_stop_then_hangs_or_panics() {
-    let mut cluster = Cluster::new(2);
-    start_tasks(&cluster, 0, |shard| async move {
-        shard.stopping().await;
-        shard.hand_over(&text_of(shard.id())).unwrap();
-        match shard.id() % 3 {
-            0 => {}
-            1 => sleep(60 * SECOND).await,
-            _ => panic!("on request"),
-        }
-    });
-    let whole = Arc::new(Mutex::new(0));
-    let counter = whole.clone();
-    start_tasks(&cluster, 1, move |shard| {
-        *counter.lock() += u32::from(shard.take_state() == Ok(text_of(shard.id())));
-        async move { drop(shard.stopping().await) }
-    });
-
-    assert_eq!(cluster.leave(0), [""; 0]);
-    assert_eq!(losses(&cluster, 1), "");
-    assert_eq!(*whole.lock(), SHARDS);
-}
-
-#[test]
 fn a_new_version_can_fall_back_to_the_old_type_and_a_state_that_is_never_decoded_is_lost() {
     let mut cluster = Cluster::new(2);
     start_tasks(&cluster, 0, |shard| async move {
@@ -262,5 +238,29 @@ mod slow {
             assert_eq!(emptied(&cluster, &tables[0]), own);
             assert_eq!(named(&losses(&cluster, 3 - victim)), own);
         }
+    }
+
+    #[test]
+    fn a_state_of_any_size_arrives_whole_even_if_the_stop_then_hangs_or_panics() {
+        let mut cluster = Cluster::new(2);
+        start_tasks(&cluster, 0, |shard| async move {
+            shard.stopping().await;
+            shard.hand_over(&text_of(shard.id())).unwrap();
+            match shard.id() % 3 {
+                0 => {}
+                1 => sleep(60 * SECOND).await,
+                _ => panic!("on request"),
+            }
+        });
+        let whole = Arc::new(Mutex::new(0));
+        let counter = whole.clone();
+        start_tasks(&cluster, 1, move |shard| {
+            *counter.lock() += u32::from(shard.take_state() == Ok(text_of(shard.id())));
+            async move { drop(shard.stopping().await) }
+        });
+
+        assert_eq!(cluster.leave(0), [""; 0]);
+        assert_eq!(losses(&cluster, 1), "");
+        assert_eq!(*whole.lock(), SHARDS);
     }
 }

@@ -63,16 +63,6 @@ async fn consul_reports_a_denied_write_as_an_error_and_not_as_a_conflict() {
     assert!(error.contains("consul refused write") && error.contains("Permission denied"), "{error}");
 }
 
-#[tokio::test]
-async fn etcd_conforms() {
-    let Some(etcd) = Etcd::start() else { return };
-    let mut config = Config::default();
-    config.kv.etcd.endpoints = vec![etcd.host()];
-    let connect = || EtcdBackend::new(EtcdOptions::from(&config.kv.etcd)).unwrap();
-    assert!(connect().capabilities().linearizable);
-    check_backend(connect(), connect()).await.unwrap();
-}
-
 mod slow {
     use super::*;
 
@@ -95,5 +85,15 @@ mod slow {
         check_store(connect).await;
         assert!(connect().write("a\0b", Vec::new(), None).await.unwrap_err().is::<Refusal>());
         check_restart(connect(), postgres.restart()).await;
+    }
+
+    #[tokio::test]
+    async fn etcd_conforms() {
+        let Some(etcd) = Etcd::start() else { return };
+        let mut config = Config::default();
+        config.kv.etcd.endpoints = vec![etcd.host()];
+        let connect = || EtcdBackend::new(EtcdOptions::from(&config.kv.etcd)).unwrap();
+        assert!(connect().capabilities().linearizable);
+        check_backend(connect(), connect()).await.unwrap();
     }
 }

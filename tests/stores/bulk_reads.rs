@@ -53,27 +53,6 @@ async fn assert_equals_single_reads(store: &SharedStore, keys: &[Arc<str>]) {
 }
 
 #[tokio::test]
-async fn consul_reads_a_batch_in_at_most_three_requests() {
-    let Some(consul) = Consul::start() else { return };
-    let proxy = FaultProxy::start(consul.addr()).await;
-    let options = ConsulOptions { consistent_reads: true, ..consul_options(proxy.host()) };
-    let store: SharedStore = ConsulStore::new(options, codecs()).unwrap();
-    fill(&store, 64).await;
-
-    for (range, expected) in [(0..64, 1), (64..128, 2), (32..96, 3)] {
-        let before = proxy.requests().len();
-        store.get_many(&names(range)).await.unwrap();
-        let sent = proxy.requests().split_off(before);
-        assert_eq!(sent.len(), expected, "{sent:?}");
-        assert!(sent.iter().all(|request| request.starts_with("PUT /v1/txn?consistent ")), "{sent:?}");
-    }
-
-    consul.request("PUT", "/v1/kv/broken", b"not notes");
-    let unusual = ["broken", "a/../b", "notes/", "é ?"].map(Arc::from).to_vec();
-    assert_equals_single_reads(&store, &[unusual, names(60..70), names(0..100)].concat()).await;
-}
-
-#[tokio::test]
 async fn consul_falls_back_to_single_reads_unless_it_is_overloaded() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
@@ -175,5 +154,26 @@ mod slow {
             let listed = store.list_latest("notes/").await.unwrap();
             assert!(listed.iter().eq(keys.iter().map(|key| &**key)), "{} listed {} keys", store.name(), listed.len());
         }
+    }
+
+    #[tokio::test]
+    async fn consul_reads_a_batch_in_at_most_three_requests() {
+        let Some(consul) = Consul::start() else { return };
+        let proxy = FaultProxy::start(consul.addr()).await;
+        let options = ConsulOptions { consistent_reads: true, ..consul_options(proxy.host()) };
+        let store: SharedStore = ConsulStore::new(options, codecs()).unwrap();
+        fill(&store, 64).await;
+
+        for (range, expected) in [(0..64, 1), (64..128, 2), (32..96, 3)] {
+            let before = proxy.requests().len();
+            store.get_many(&names(range)).await.unwrap();
+            let sent = proxy.requests().split_off(before);
+            assert_eq!(sent.len(), expected, "{sent:?}");
+            assert!(sent.iter().all(|request| request.starts_with("PUT /v1/txn?consistent ")), "{sent:?}");
+        }
+
+        consul.request("PUT", "/v1/kv/broken", b"not notes");
+        let unusual = ["broken", "a/../b", "notes/", "é ?"].map(Arc::from).to_vec();
+        assert_equals_single_reads(&store, &[unusual, names(60..70), names(0..100)].concat()).await;
     }
 }

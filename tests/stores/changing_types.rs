@@ -159,27 +159,6 @@ fn with_two_copies(file: &RuntimeFile, in_server: New) -> Canary {
     fleet
 }
 
-#[test]
-fn an_old_node_finds_and_resolves_a_difference_in_a_field_that_it_does_not_know() {
-    let file = RuntimeFile::new(WIRED);
-    let fleet = with_two_copies(&file, WIDE);
-    assert!(fleet.stores_differ());
-
-    // This entry exists only in gossip, so resolving must remove it.
-    fleet.on(0, async |node| put(node, "b", New::Block).await).unwrap();
-    fleet.on(1, async |node| node.resolve(KEY, Keep::Store(name("server"))).await).unwrap();
-    assert!(!fleet.stores_differ());
-    assert_eq!(fleet.on(0, read::<New>).unwrap(), [WIDE]);
-}
-
-#[test]
-fn a_copy_that_only_spells_out_defaults_is_no_difference() {
-    let file = RuntimeFile::new(WIRED);
-    let fleet = with_two_copies(&file, New::Limit { rate: 1, burst: None });
-    let plan = fleet.on(0, async |node| node.plan_resolution(KEY, Keep::Store(name("server"))).await).unwrap();
-    assert_eq!(plan.changes, []);
-}
-
 /// Tries to store undecodable values with each kind of write.
 async fn check_refusals(node: &Node) {
     let store = node.store();
@@ -214,21 +193,6 @@ async fn check_refusals(node: &Node) {
     assert!(matches!(store.join(&key, nested(126)).await, Err(StoreError::Unreadable { .. })));
     store.join(&key, nested(125)).await.unwrap();
     assert!(store.get(&key).await.unwrap().is_some());
-}
-
-#[test]
-fn a_write_that_would_not_decode_reaches_no_peer_and_no_mirror() {
-    let fleet = Canary::start(Cluster::builder(2));
-    fleet.on(0, check_refusals);
-    assert_eq!(fleet.problem(1), None);
-
-    for [primary, secondary] in [["server", "memberlist"], ["memberlist", "server"]] {
-        let file = RuntimeFile::new(MIRROR);
-        let fleet = Canary::start(two_stores(primary, secondary, &file));
-        fleet.on(0, check_refusals);
-        assert_eq!(fleet.problem(1), None);
-        assert!(!fleet.stores_differ());
-    }
 }
 
 async fn check_server(new: &Node, old: &Node) {
@@ -308,6 +272,42 @@ mod slow {
 
             fleet.deploy(true);
             assert_eq!(fleet.on(0, read::<New>).unwrap()[..2], [WIDE, New::Block]);
+        }
+    }
+
+    #[test]
+    fn an_old_node_finds_and_resolves_a_difference_in_a_field_that_it_does_not_know() {
+        let file = RuntimeFile::new(WIRED);
+        let fleet = with_two_copies(&file, WIDE);
+        assert!(fleet.stores_differ());
+
+        // This entry exists only in gossip, so resolving must remove it.
+        fleet.on(0, async |node| put(node, "b", New::Block).await).unwrap();
+        fleet.on(1, async |node| node.resolve(KEY, Keep::Store(name("server"))).await).unwrap();
+        assert!(!fleet.stores_differ());
+        assert_eq!(fleet.on(0, read::<New>).unwrap(), [WIDE]);
+    }
+
+    #[test]
+    fn a_copy_that_only_spells_out_defaults_is_no_difference() {
+        let file = RuntimeFile::new(WIRED);
+        let fleet = with_two_copies(&file, New::Limit { rate: 1, burst: None });
+        let plan = fleet.on(0, async |node| node.plan_resolution(KEY, Keep::Store(name("server"))).await).unwrap();
+        assert_eq!(plan.changes, []);
+    }
+
+    #[test]
+    fn a_write_that_would_not_decode_reaches_no_peer_and_no_mirror() {
+        let fleet = Canary::start(Cluster::builder(2));
+        fleet.on(0, check_refusals);
+        assert_eq!(fleet.problem(1), None);
+
+        for [primary, secondary] in [["server", "memberlist"], ["memberlist", "server"]] {
+            let file = RuntimeFile::new(MIRROR);
+            let fleet = Canary::start(two_stores(primary, secondary, &file));
+            fleet.on(0, check_refusals);
+            assert_eq!(fleet.problem(1), None);
+            assert!(!fleet.stores_differ());
         }
     }
 }

@@ -79,13 +79,6 @@ async fn cas_returns_the_revision_and_stores_no_tombstones() {
 }
 
 #[tokio::test]
-async fn concurrent_writers_on_two_clients_lose_no_increment() {
-    let Some(etcd) = Etcd::start() else { return };
-    let (a, b) = (open(config(etcd.host())), open(config(etcd.host())));
-    three_writers_lose_no_increment(&a, &b, 50).await;
-}
-
-#[tokio::test]
 async fn cas_detects_a_key_deleted_and_recreated_since_the_read() {
     let Some(etcd) = Etcd::start() else { return };
     let etcd = Arc::new(etcd);
@@ -592,5 +585,12 @@ mod slow {
             assert!(wait_until(WAIT_TIMEOUT, back).await, "{version}: {:?}", set(&store, "ring/key", "a", "3").await);
             next_where(&mut watch, |change| change.fresh && notes(change).get("a") == Some("3")).await;
         }
+    }
+
+    #[tokio::test]
+    async fn concurrent_writers_on_two_clients_lose_no_increment() {
+        let Some(etcd) = Etcd::start() else { return };
+        let (a, b) = (open(config(etcd.host())), open(config(etcd.host())));
+        three_writers_lose_no_increment(&a, &b, 50).await;
     }
 }

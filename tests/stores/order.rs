@@ -177,11 +177,6 @@ fn race(fleet: &Fleet, check: impl Fn()) {
 }
 
 #[test]
-fn the_later_of_two_changes_wins() {
-    race(&Fleet::new(), || ());
-}
-
-#[test]
 fn removing_an_absent_entry_creates_no_key_and_wakes_no_watcher_in_any_store() {
     for fleet in [Fleet::new(), Fleet::with(|config| config.kv.set_store(central()))] {
         assert!(matches!(fleet.remove(0, "absent"), CasOutcome::Unchanged));
@@ -245,26 +240,6 @@ fn a_confirmed_write_after_a_confirmed_delete_survives_a_partition_and_a_power_c
 }
 
 #[test]
-fn a_write_that_was_cut_off_for_too_long_is_discarded_and_not_confirmed() {
-    let fleet = Fleet::new();
-    fleet.put(0, "old");
-    fleet.advance(5 * SECOND);
-    fleet.cut(&[2], &[0, 1]);
-    fleet.delete(0, KEY);
-    let written = fleet.put(2, "cut off");
-    fleet.advance(40 * SECOND);
-    fleet.heal();
-    fleet.advance(40 * SECOND);
-    fleet.assert_settles_on(None);
-    assert_eq!(fleet.on_disks(2, KEY), Err(NotOnDisks::Discarded(KEY.to_owned())));
-
-    fleet.put(2, "again");
-    fleet.on_disks(2, KEY).unwrap();
-    let error = fleet.run(fleet.node(2).confirm(KEY, &written, Concern::Nodes(2), SECOND)).unwrap_err();
-    assert!(error.is_discarded, "{error}");
-}
-
-#[test]
 fn a_change_that_cannot_be_repeated_fails_its_confirmation() {
     let fleet = Fleet::new();
     let writer = fleet.node(1).writer();
@@ -318,23 +293,6 @@ fn a_change_that_a_later_one_has_replaced_is_confirmed() {
     fleet.assert_settles_on(None);
 }
 
-#[test]
-fn a_restore_brings_no_entries_from_before_a_delete() {
-    let file = flipped_file();
-    let mut fleet = Fleet::flipped(&file);
-    fleet.put(0, "old");
-    fleet.advance(5 * SECOND);
-    fleet.central.set_available(false);
-    fleet.delete(0, KEY);
-    fleet.put(0, "new");
-    fleet.on_disks(0, KEY).unwrap();
-
-    (0..3).for_each(|node| fleet.cluster.kill(node));
-    fleet.central.set_available(true);
-    (0..3).for_each(|node| fleet.cluster.restart(node));
-    fleet.assert_settles_on(Some(&["new"]));
-}
-
 mod slow {
     use super::*;
 
@@ -343,5 +301,47 @@ mod slow {
         let file = flipped_file();
         let fleet = Fleet::flipped(&file);
         race(&fleet, || fleet.assert_mirrored());
+    }
+
+    #[test]
+    fn the_later_of_two_changes_wins() {
+        race(&Fleet::new(), || ());
+    }
+
+    #[test]
+    fn a_write_that_was_cut_off_for_too_long_is_discarded_and_not_confirmed() {
+        let fleet = Fleet::new();
+        fleet.put(0, "old");
+        fleet.advance(5 * SECOND);
+        fleet.cut(&[2], &[0, 1]);
+        fleet.delete(0, KEY);
+        let written = fleet.put(2, "cut off");
+        fleet.advance(40 * SECOND);
+        fleet.heal();
+        fleet.advance(40 * SECOND);
+        fleet.assert_settles_on(None);
+        assert_eq!(fleet.on_disks(2, KEY), Err(NotOnDisks::Discarded(KEY.to_owned())));
+
+        fleet.put(2, "again");
+        fleet.on_disks(2, KEY).unwrap();
+        let error = fleet.run(fleet.node(2).confirm(KEY, &written, Concern::Nodes(2), SECOND)).unwrap_err();
+        assert!(error.is_discarded, "{error}");
+    }
+
+    #[test]
+    fn a_restore_brings_no_entries_from_before_a_delete() {
+        let file = flipped_file();
+        let mut fleet = Fleet::flipped(&file);
+        fleet.put(0, "old");
+        fleet.advance(5 * SECOND);
+        fleet.central.set_available(false);
+        fleet.delete(0, KEY);
+        fleet.put(0, "new");
+        fleet.on_disks(0, KEY).unwrap();
+
+        (0..3).for_each(|node| fleet.cluster.kill(node));
+        fleet.central.set_available(true);
+        (0..3).for_each(|node| fleet.cluster.restart(node));
+        fleet.assert_settles_on(Some(&["new"]));
     }
 }

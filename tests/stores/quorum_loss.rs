@@ -109,11 +109,6 @@ async fn etcd_without_a_quorum_is_unreachable(version: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_of_each_version_is_unreachable_without_a_quorum() {
-    tokio::join!(etcd_without_a_quorum_is_unreachable(VERSIONS[0]), etcd_without_a_quorum_is_unreachable(VERSIONS[1]));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_lookup_fails_while_etcd_streams_are_reset_repeatedly() {
     let Some(etcd) = Etcd::start() else { return };
     // Count the requests for a stream, in which the tag of `start_revision` follows the key.
@@ -140,4 +135,16 @@ async fn no_lookup_fails_while_etcd_streams_are_reset_repeatedly() {
     }
     until("the ring is fresh", async || outage(&reader).is_none() && is_complete(&reader, 1)).await;
     fleet.stop().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn etcd_of_each_version_is_unreachable_without_a_quorum() {
+        tokio::join!(
+            etcd_without_a_quorum_is_unreachable(VERSIONS[0]),
+            etcd_without_a_quorum_is_unreachable(VERSIONS[1])
+        );
+    }
 }

@@ -54,26 +54,6 @@ fn a_watch_outlives_the_runtime_of_an_earlier_watch() {
     staying.block_on(next_where(&mut second, |change| change.entry.is_some()));
 }
 
-#[tokio::test]
-async fn more_watched_keys_and_readers_than_consul_has_connections_are_all_served() {
-    let Some(consul) = Consul::start() else { return };
-    let options = ConsulOptions { host: consul.host(), watch_rate_limit: 0.0, ..ConsulOptions::default() };
-    let store: SharedStore = ConsulStore::new(options, codecs()).unwrap();
-    let keys: Vec<_> = (0..300).map(|number| format!("key-{number:03}")).collect();
-    let mut watches: Vec<_> = keys.iter().map(|key| store.watch_key(key)).collect();
-
-    for text in ["first", "second"] {
-        for write in join_all(keys.iter().map(|key| set(&store, key, "a", text))).await {
-            write.unwrap();
-        }
-        all_see(&mut watches, text).await;
-        for read in join_all(keys.iter().map(|key| store.get(key))).await {
-            assert!(read.unwrap().is_some());
-        }
-        assert!(consul.has_key(&keys[0]), "another program on this host can still connect");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeats_do_not_wait_behind_a_backlog_of_reads() {
     let Some(consul) = Consul::start() else { return };
@@ -130,6 +110,26 @@ mod slow {
             // Those reads have not used up the rate limit of the first watch.
             store.delete("key").await.unwrap();
             next_where(&mut first, |change| change.entry.is_none()).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn more_watched_keys_and_readers_than_consul_has_connections_are_all_served() {
+        let Some(consul) = Consul::start() else { return };
+        let options = ConsulOptions { host: consul.host(), watch_rate_limit: 0.0, ..ConsulOptions::default() };
+        let store: SharedStore = ConsulStore::new(options, codecs()).unwrap();
+        let keys: Vec<_> = (0..300).map(|number| format!("key-{number:03}")).collect();
+        let mut watches: Vec<_> = keys.iter().map(|key| store.watch_key(key)).collect();
+
+        for text in ["first", "second"] {
+            for write in join_all(keys.iter().map(|key| set(&store, key, "a", text))).await {
+                write.unwrap();
+            }
+            all_see(&mut watches, text).await;
+            for read in join_all(keys.iter().map(|key| store.get(key))).await {
+                assert!(read.unwrap().is_some());
+            }
+            assert!(consul.has_key(&keys[0]), "another program on this host can still connect");
         }
     }
 }

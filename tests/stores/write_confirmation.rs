@@ -127,36 +127,43 @@ fn a_client_confirms_relative_keys_and_the_node_blames_no_peer_for_one() {
     assert!(error.to_string().contains("no running node"), "{error}");
 }
 
-#[test]
-fn confirming_a_write_under_another_key_fails_and_changes_nothing() {
-    let cluster = Cluster::new(3);
-    let node = cluster.node(0);
-    let values = node.kv::<LwwMap<Value>>(JSON_PREFIX);
-    let change = |key: &str, entry: &str, is_set: bool| {
-        cluster.run(values.cas(key, |map| {
-            let mut map = map.unwrap_or_default();
-            match is_set {
-                true => map.insert(node.now(), entry, json!(1)),
-                false => _ = map.remove(node.now(), entry),
-            }
-            Ok(Some(map))
-        }))
-    };
-    change("flags", "kept", true).unwrap();
-    change("other", "kept", true).unwrap();
-    let insert = change("other", "stray", true).unwrap();
-    let removal = change("other", "kept", false).unwrap();
+mod slow {
+    use super::*;
 
-    let confirm = |key, written| cluster.run(values.confirm(key, written, Concern::Nodes(3), Duration::from_secs(2)));
-    for written in [&insert, &removal] {
-        let error = confirm("flags", written).unwrap_err();
-        assert!(error.to_string().contains("does not have this write"), "{error}");
+    #[test]
+    fn confirming_a_write_under_another_key_fails_and_changes_nothing() {
+        let cluster = Cluster::new(3);
+        let node = cluster.node(0);
+        let values = node.kv::<LwwMap<Value>>(JSON_PREFIX);
+        let change = |key: &str, entry: &str, is_set: bool| {
+            cluster.run(values.cas(key, |map| {
+                let mut map = map.unwrap_or_default();
+                match is_set {
+                    true => map.insert(node.now(), entry, json!(1)),
+                    false => _ = map.remove(node.now(), entry),
+                }
+                Ok(Some(map))
+            }))
+        };
+        change("flags", "kept", true).unwrap();
+        change("other", "kept", true).unwrap();
+        let insert = change("other", "stray", true).unwrap();
+        let removal = change("other", "kept", false).unwrap();
+
+        let confirm =
+            |key, written| cluster.run(values.confirm(key, written, Concern::Nodes(3), Duration::from_secs(2)));
+        for written in [&insert, &removal] {
+            let error = confirm("flags", written).unwrap_err();
+            assert!(error.to_string().contains("does not have this write"), "{error}");
+        }
+        cluster.advance(Duration::from_secs(5));
+        assert!(
+            cluster.nodes().all(|node| cluster.run(async { has(node, "kept").await && !has(node, "stray").await }))
+        );
+
+        // The key's own writes can be confirmed after they were replaced, and after their tombstones have aged.
+        change("other", "stray", false).unwrap();
+        cluster.advance(Duration::from_secs(400));
+        assert!(confirm("other", &insert).is_ok() && confirm("other", &removal).is_ok());
     }
-    cluster.advance(Duration::from_secs(5));
-    assert!(cluster.nodes().all(|node| cluster.run(async { has(node, "kept").await && !has(node, "stray").await })));
-
-    // The key's own writes can be confirmed after they were replaced, and after their tombstones have aged.
-    change("other", "stray", false).unwrap();
-    cluster.advance(Duration::from_secs(400));
-    assert!(confirm("other", &insert).is_ok() && confirm("other", &removal).is_ok());
 }

@@ -100,19 +100,6 @@ async fn restores(app: &Application, readers: &[&Application]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_import_reaches_both_stores_of_a_migration() {
-    for [primary, secondary] in [["old", "memberlist"], ["memberlist", "old"]] {
-        let network = MemoryNetwork::new();
-        let backend = MemoryBackend::default();
-        let build = |builder| with_types(builder).backend("old", backend.clone());
-        let app = member(&network, 1, |config| mirrored(config, primary, secondary), build).await;
-        let in_gossip = member(&network, 2, |_| {}, with_types).await;
-        let in_old = on_backend(&backend, with_types).await;
-        restores(&app, &[&in_gossip, &in_old]).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_import_is_repeated_after_an_outage_of_the_secondary() {
     let backend = MemoryBackend::default();
     let build = |builder| with_types(builder).backend("old", backend.clone());
@@ -374,5 +361,18 @@ mod slow {
         app.run("kv delete text/a", 0, &[]);
         app.import(&backup, "", 0, &["1 key added"]);
         assert!(app.node.kv::<LwwMap<String>>("text/").get("a").await.unwrap().unwrap().get("x") == Some(&text));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_import_reaches_both_stores_of_a_migration() {
+        for [primary, secondary] in [["old", "memberlist"], ["memberlist", "old"]] {
+            let network = MemoryNetwork::new();
+            let backend = MemoryBackend::default();
+            let build = |builder| with_types(builder).backend("old", backend.clone());
+            let app = member(&network, 1, |config| mirrored(config, primary, secondary), build).await;
+            let in_gossip = member(&network, 2, |_| {}, with_types).await;
+            let in_old = on_backend(&backend, with_types).await;
+            restores(&app, &[&in_gossip, &in_old]).await;
+        }
     }
 }

@@ -73,22 +73,6 @@ async fn migrating_to(store: &'static str) -> (Node, impl Fn(&str) -> String) {
     (node, run)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_warn_of_values_that_are_not_durable() {
-    let (node, run) = migrating_to("memberlist").await;
-    let assert_warns = |command: &str| {
-        let text = run(&format!("migrate {command}"));
-        assert!(text.contains("memberlist.durable") && !text.contains("can be retired"), "{command}: {text}");
-    };
-    run(r#"kv put annulus/kv/limits {"rate":1}"#);
-    assert_warns("plan");
-
-    run("migrate flip");
-    let commands = ["seal --dry-run", "seal", "seal --no-wait", "finish", "status", "status --output json"];
-    commands.into_iter().for_each(assert_warns);
-    node.stop().await;
-}
-
 mod slow {
     use super::*;
 
@@ -105,6 +89,22 @@ mod slow {
         }
         run("shards move-leases --to postgres");
         until("redis is unused", async || run("migrate status").contains("redis is unused, and can be retired")).await;
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn commands_warn_of_values_that_are_not_durable() {
+        let (node, run) = migrating_to("memberlist").await;
+        let assert_warns = |command: &str| {
+            let text = run(&format!("migrate {command}"));
+            assert!(text.contains("memberlist.durable") && !text.contains("can be retired"), "{command}: {text}");
+        };
+        run(r#"kv put annulus/kv/limits {"rate":1}"#);
+        assert_warns("plan");
+
+        run("migrate flip");
+        let commands = ["seal --dry-run", "seal", "seal --no-wait", "finish", "status", "status --output json"];
+        commands.into_iter().for_each(assert_warns);
         node.stop().await;
     }
 }

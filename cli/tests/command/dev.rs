@@ -46,34 +46,6 @@ fn refusing_address() -> (TcpSocket, SocketAddr) {
 }
 
 #[test]
-fn a_killed_node_is_detected_and_restarts_with_its_tokens_and_addresses() {
-    let (cluster, overview) = DevCluster::start("");
-    assert_eq!(column(&cluster.json("ring ingester")["instances"], "zone"), ["zone-a", "zone-b", "zone-c"]);
-    assert!(String::from_utf8_lossy(&cluster.run("ring").stdout).contains("share of the keys within a zone"));
-    let before = cluster.wait_for_health("node-3", true);
-    assert_eq!(before["token_list"].as_array().unwrap().len(), 128);
-    let member = || find(&cluster.json("members")["members"], "name", "node-3");
-    let ask_node_3 = format!("members --node {}", overview["nodes"][2]["url"].as_str().unwrap());
-
-    assert_eq!(cluster.json("dev kill node-3"), json!({ "action": "kill", "node": "node-3" }));
-    assert_eq!(cluster.run(&ask_node_3).status.code(), Some(1));
-    // A node that left gracefully would be `left`, and would be gone from the ring.
-    eventually(member, |member| member["state"] == "dead");
-    assert_eq!(cluster.wait_for_health("node-3", false)["state"], "ACTIVE");
-    eventually(|| owners(&cluster), |owners| *owners == ["node-1", "node-2"]);
-    assert_fails(&cluster.run("dev kill node-3"), 1, "node-3 is not running");
-    assert_fails(&cluster.run("dev restart node-4"), 1, "the nodes are node-1, node-2, node-3");
-
-    let by_name = overview["control"].as_str().unwrap().replace("127.0.0.1", "localhost");
-    cluster.json(&format!("dev restart node-3 --control {by_name}"));
-    cluster.json(&ask_node_3);
-    let after = cluster.wait_for_health("node-3", true);
-    assert_eq!((&after["token_list"], &after["address"]), (&before["token_list"], &before["address"]));
-    assert_eq!(eventually(member, |member| member["state"] == "alive")["address"], overview["nodes"][2]["gossip"]);
-    assert_eq!(cluster.stop("INT"), Some(0));
-}
-
-#[test]
 fn tokens_survive_when_every_node_is_killed() {
     let (cluster, _) = DevCluster::start("--nodes 2");
     let tokens = || ["node-1", "node-2"].map(|id| cluster.wait_for_health(id, true)["token_list"].clone());
@@ -219,5 +191,33 @@ mod slow {
                 .collect()
         });
         assert_eq!(etcd.bytes(FOREIGN_KEY).unwrap().0, b"foreign");
+    }
+
+    #[test]
+    fn a_killed_node_is_detected_and_restarts_with_its_tokens_and_addresses() {
+        let (cluster, overview) = DevCluster::start("");
+        assert_eq!(column(&cluster.json("ring ingester")["instances"], "zone"), ["zone-a", "zone-b", "zone-c"]);
+        assert!(String::from_utf8_lossy(&cluster.run("ring").stdout).contains("share of the keys within a zone"));
+        let before = cluster.wait_for_health("node-3", true);
+        assert_eq!(before["token_list"].as_array().unwrap().len(), 128);
+        let member = || find(&cluster.json("members")["members"], "name", "node-3");
+        let ask_node_3 = format!("members --node {}", overview["nodes"][2]["url"].as_str().unwrap());
+
+        assert_eq!(cluster.json("dev kill node-3"), json!({ "action": "kill", "node": "node-3" }));
+        assert_eq!(cluster.run(&ask_node_3).status.code(), Some(1));
+        // A node that left gracefully would be `left`, and would be gone from the ring.
+        eventually(member, |member| member["state"] == "dead");
+        assert_eq!(cluster.wait_for_health("node-3", false)["state"], "ACTIVE");
+        eventually(|| owners(&cluster), |owners| *owners == ["node-1", "node-2"]);
+        assert_fails(&cluster.run("dev kill node-3"), 1, "node-3 is not running");
+        assert_fails(&cluster.run("dev restart node-4"), 1, "the nodes are node-1, node-2, node-3");
+
+        let by_name = overview["control"].as_str().unwrap().replace("127.0.0.1", "localhost");
+        cluster.json(&format!("dev restart node-3 --control {by_name}"));
+        cluster.json(&ask_node_3);
+        let after = cluster.wait_for_health("node-3", true);
+        assert_eq!((&after["token_list"], &after["address"]), (&before["token_list"], &before["address"]));
+        assert_eq!(eventually(member, |member| member["state"] == "alive")["address"], overview["nodes"][2]["gossip"]);
+        assert_eq!(cluster.stop("INT"), Some(0));
     }
 }

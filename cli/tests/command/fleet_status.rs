@@ -52,99 +52,6 @@ async fn api(witness: &Node, name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forget_unhealthy_supports_dry_run_and_refuses_when_most_instances_look_dead() {
-    let mut fleet = Fleet::empty(|_, config| config.rings[0].auto_forget_unhealthy_periods = 0);
-    let first = serve(&mut fleet, 1, |_| {}).await;
-    let second = fleet.add(2).await;
-    fleet.add(3).await;
-    fleet.complete().await;
-    let url = api(&second, &id(1)).await;
-    let forget = async |more: &[&str]| {
-        annulus(&[&["ring", "forget", RING, "--unhealthy", "--node", &url, "--output", "json"], more].concat()).await
-    };
-    fleet.take(&id(3)).stop().await;
-    until("it is seen to be dead", async || {
-        let would = forget(&["--dry-run"]).await;
-        String::from_utf8_lossy(&would.stdout).contains(&id(3))
-    })
-    .await;
-    assert!(ring_ids(&first).contains(&id(3)), "a dry run changes nothing");
-    let done = forget(&[]).await;
-    assert_eq!(
-        serde_json::from_slice::<Value>(&done.stdout).unwrap(),
-        json!({ "forgotten": true, "instances": [id(3)] })
-    );
-    until("it is gone", async || !ring_ids(&first).contains(&id(3))).await;
-
-    // Stop most of the instances. When a majority looks dead, the cause may be that the queried node is cut off.
-    fleet.add(4).await;
-    fleet.complete().await;
-    for number in [2, 4] {
-        fleet.take(&id(number)).stop().await;
-    }
-    until("both are seen to be dead", async || {
-        let would = forget(&["--dry-run"]).await;
-        let would: Value = serde_json::from_slice(&would.stdout).unwrap();
-        would["instances"].as_array().unwrap().len() == 2
-    })
-    .await;
-    let refused = forget(&[]).await;
-    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("cut off"), "{refused:?}");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("--force"), "{refused:?}");
-    assert!(forget(&["--force"]).await.status.success());
-    until("both are gone", async || ring_ids(&first).len() == 1).await;
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_lists_a_dead_instance_first_and_exits_with_1() {
-    let mut fleet = Fleet::empty(|_, _| {});
-    serve(&mut fleet, 1, |_| {}).await;
-    let second = serve(&mut fleet, 2, |_| {}).await;
-    fleet.add(3).await;
-    fleet.complete().await;
-    let url = api(&second, &id(1)).await;
-    let run = async |command: &str| {
-        let output = annulus(&[command, "--node", &url]).await;
-        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
-    };
-    until("the fleet is healthy", async || run("status").await.0 == 0).await;
-    let (_, text) = run("status").await;
-    assert!(text.starts_with("healthy: All 3 instances are alive.") && text.contains("no_cluster_label"), "{text}");
-    assert_eq!(run("problems").await, (0, "no known problems\n".to_owned()), "a notice is not a problem");
-
-    fleet.take(&id(3)).stop().await;
-    until("the death is a problem", async || run("problems").await.1.contains("ring_degraded")).await;
-    // Gossip's declaration raises the problem, and the ring may count the instance as dead only later.
-    until("the ring counts the death", async || run("status").await.1.contains("node-3 has been dead")).await;
-    let [status, problems] = [run("status").await, run("problems").await];
-    for (code, text) in [&status, &problems] {
-        assert!(*code == 1 && text.starts_with("degraded: node-3 has been dead for "), "{text}");
-    }
-    let first_row: Vec<&str> = status.1.lines().nth(3).unwrap().split_whitespace().take(3).collect();
-    assert_eq!(status.1.lines().filter(|line| line.starts_with("node-3 ")).count(), 1, "{}", status.1);
-    assert_eq!(first_row, ["node-3", "dead", RING], "{}", status.1);
-    assert!(
-        !status.1.contains("ring_degraded (") && status.1.ends_with("Next: annulus ring ingester\n"),
-        "{}",
-        status.1
-    );
-    let verdict: Value = serde_json::from_str(&page(&second, "/api/v1/verdict").await.1).unwrap();
-    assert_eq!((&verdict["rings"][0]["ring"], &verdict["rings"][0]["instances"]), (&json!(RING), &json!(3)));
-    let status = annulus(&["status", "--node", &url, "--output", "json"]).await;
-    let ring = serde_json::from_slice::<Value>(&status.stdout).unwrap()["verdict"]["rings"][0].take();
-    assert_eq!((&ring["dead"][0]["id"], &ring["at_risk"]), (&json!(id(3)), &json!(1.0)));
-    let (status, body) = page(&fleet.nodes[0], "/ready").await;
-    assert!(status == 200 && !body.contains("ring_degraded"), "{body}");
-
-    fleet.take(&id(2)).stop().await;
-    until("the quorum is lost", async || run("problems").await.1.contains("too_few_instances")).await;
-    let (status, body) = page(&fleet.nodes[0], "/ready").await;
-    assert!(status == 200 && !body.contains("too_few_instances"), "{body}");
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_names_a_member_that_advertises_the_address_of_another() {
     let mut fleet = Fleet::empty(|_, _| {});
     let first = serve(&mut fleet, 1, |_| {}).await;
@@ -358,4 +265,105 @@ async fn a_plan_warns_about_application_keys() {
     let warned = plan().await;
     assert!(warned.contains("application keys (annulus/kv/lock)") && warned.contains("not a lock"), "{warned}");
     fleet.stop().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn forget_unhealthy_supports_dry_run_and_refuses_when_most_instances_look_dead() {
+        let mut fleet = Fleet::empty(|_, config| config.rings[0].auto_forget_unhealthy_periods = 0);
+        let first = serve(&mut fleet, 1, |_| {}).await;
+        let second = fleet.add(2).await;
+        fleet.add(3).await;
+        fleet.complete().await;
+        let url = api(&second, &id(1)).await;
+        let forget = async |more: &[&str]| {
+            annulus(&[&["ring", "forget", RING, "--unhealthy", "--node", &url, "--output", "json"], more].concat())
+                .await
+        };
+        fleet.take(&id(3)).stop().await;
+        until("it is seen to be dead", async || {
+            let would = forget(&["--dry-run"]).await;
+            String::from_utf8_lossy(&would.stdout).contains(&id(3))
+        })
+        .await;
+        assert!(ring_ids(&first).contains(&id(3)), "a dry run changes nothing");
+        let done = forget(&[]).await;
+        assert_eq!(
+            serde_json::from_slice::<Value>(&done.stdout).unwrap(),
+            json!({ "forgotten": true, "instances": [id(3)] })
+        );
+        until("it is gone", async || !ring_ids(&first).contains(&id(3))).await;
+
+        // Stop most of the instances. When a majority looks dead, the cause may be that the queried node is cut off.
+        fleet.add(4).await;
+        fleet.complete().await;
+        for number in [2, 4] {
+            fleet.take(&id(number)).stop().await;
+        }
+        until("both are seen to be dead", async || {
+            let would = forget(&["--dry-run"]).await;
+            let would: Value = serde_json::from_slice(&would.stdout).unwrap();
+            would["instances"].as_array().unwrap().len() == 2
+        })
+        .await;
+        let refused = forget(&[]).await;
+        assert!(
+            !refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("cut off"),
+            "{refused:?}"
+        );
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("--force"), "{refused:?}");
+        assert!(forget(&["--force"]).await.status.success());
+        until("both are gone", async || ring_ids(&first).len() == 1).await;
+        fleet.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn status_lists_a_dead_instance_first_and_exits_with_1() {
+        let mut fleet = Fleet::empty(|_, _| {});
+        serve(&mut fleet, 1, |_| {}).await;
+        let second = serve(&mut fleet, 2, |_| {}).await;
+        fleet.add(3).await;
+        fleet.complete().await;
+        let url = api(&second, &id(1)).await;
+        let run = async |command: &str| {
+            let output = annulus(&[command, "--node", &url]).await;
+            (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+        };
+        until("the fleet is healthy", async || run("status").await.0 == 0).await;
+        let (_, text) = run("status").await;
+        assert!(text.starts_with("healthy: All 3 instances are alive.") && text.contains("no_cluster_label"), "{text}");
+        assert_eq!(run("problems").await, (0, "no known problems\n".to_owned()), "a notice is not a problem");
+
+        fleet.take(&id(3)).stop().await;
+        until("the death is a problem", async || run("problems").await.1.contains("ring_degraded")).await;
+        // Gossip's declaration raises the problem, and the ring may count the instance as dead only later.
+        until("the ring counts the death", async || run("status").await.1.contains("node-3 has been dead")).await;
+        let [status, problems] = [run("status").await, run("problems").await];
+        for (code, text) in [&status, &problems] {
+            assert!(*code == 1 && text.starts_with("degraded: node-3 has been dead for "), "{text}");
+        }
+        let first_row: Vec<&str> = status.1.lines().nth(3).unwrap().split_whitespace().take(3).collect();
+        assert_eq!(status.1.lines().filter(|line| line.starts_with("node-3 ")).count(), 1, "{}", status.1);
+        assert_eq!(first_row, ["node-3", "dead", RING], "{}", status.1);
+        assert!(
+            !status.1.contains("ring_degraded (") && status.1.ends_with("Next: annulus ring ingester\n"),
+            "{}",
+            status.1
+        );
+        let verdict: Value = serde_json::from_str(&page(&second, "/api/v1/verdict").await.1).unwrap();
+        assert_eq!((&verdict["rings"][0]["ring"], &verdict["rings"][0]["instances"]), (&json!(RING), &json!(3)));
+        let status = annulus(&["status", "--node", &url, "--output", "json"]).await;
+        let ring = serde_json::from_slice::<Value>(&status.stdout).unwrap()["verdict"]["rings"][0].take();
+        assert_eq!((&ring["dead"][0]["id"], &ring["at_risk"]), (&json!(id(3)), &json!(1.0)));
+        let (status, body) = page(&fleet.nodes[0], "/ready").await;
+        assert!(status == 200 && !body.contains("ring_degraded"), "{body}");
+
+        fleet.take(&id(2)).stop().await;
+        until("the quorum is lost", async || run("problems").await.1.contains("too_few_instances")).await;
+        let (status, body) = page(&fleet.nodes[0], "/ready").await;
+        assert!(status == 200 && !body.contains("too_few_instances"), "{body}");
+        fleet.stop().await;
+    }
 }

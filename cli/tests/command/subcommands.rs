@@ -204,117 +204,6 @@ fn config_reference_output_matches_the_docs() {
 }
 
 #[test]
-fn agent_serves_client_commands_and_exits_cleanly_on_sigterm() {
-    let zones = GOOD.replace("bind_port: 0", "bind_port: 0, zone_aware_routing: { enabled: true, role: bridge }");
-    let mut agent = Agent::start(&format!("{zones}{PARTITIONS}"));
-
-    let waited = agent.json(&["wait", "--for", "ready,members=1,instances=ingester:1,primary=memberlist"]);
-    assert_eq!((&waited["met"], &waited["missing"]), (&json!(true), &json!([])));
-    let late = agent.ask(&["wait", "--for", "members=2", "--timeout", "1ms"]);
-    assert_eq!((late.status.code(), &*late.stdout), (Some(1), &b"timed out: n1: 1 of 2 members\n"[..]));
-
-    let folder = TempDir::new().unwrap();
-    let bundle = folder.path().join("bundle").display().to_string();
-    assert_eq!(agent.json(&["debug", "bundle", "--file", &bundle])["silent"], json!([]));
-    assert_ends(&agent.ask(&["debug", "bundle", "--file", &bundle]), 1, &["cannot create"]);
-    let lines = fs::read_to_string(&bundle).unwrap();
-    let node: Value = serde_json::from_str(lines.lines().nth(1).unwrap()).unwrap();
-    assert_eq!(node["answers"]["/api/v1/summary"]["node"], "n1");
-    assert!(node["answers"]["/metrics"].as_str().unwrap().contains("# TYPE"));
-
-    let printed = agent.text(&["debug", "bundle", "--file", "-"]);
-    let lines: Vec<Value> = printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert!(lines.len() == 2 && lines[1]["answers"]["/api/v1/summary"]["node"] == "n1", "{printed}");
-
-    let members = agent.json(&["members"]);
-    assert_eq!((&members["members"][0]["name"], &members["members"][0]["state"]), (&json!("n1"), &json!("alive")));
-    let text = agent.text(&["members"]);
-    assert!(text.starts_with("NAME") && text.contains("n1    alive  127.0.0.1:"), "{text}");
-    assert!(!agent.text(&["members", "--where", "state=!alive", "--sort", "since"]).contains("n1"));
-    assert_ends(&agent.ask(&["members", "--sort", "age"]), 1, &["there is no column \"age\"", "name, state"]);
-    assert_eq!((&members["members"][0]["zone"], &members["members"][0]["role"]), (&json!("z"), &json!("bridge")));
-    assert!(text.contains("zones: z (live members 1, bridges 1)"), "{text}");
-
-    let ring = agent.json(&["ring", "ingester"]);
-    assert_eq!((&ring["name"], &ring["instances"][0]["id"]), (&json!("ingester"), &json!("n1")));
-    let text = agent.text(&["ring"]);
-    assert!(text.contains("ring ingester") && text.contains("100 %") && text.contains("10.0.0.5:9095"), "{text}");
-    assert_ends(&agent.ask(&["ring", "nope"]), 1, &["annulus: there is no ring \"nope\"; this node has: ingester"]);
-
-    let found = agent.json(&["ring", "lookup", "ingester", "tenant-7/a b?&#", "--op", "write_no_extend"]);
-    assert_eq!((&found["key"], &found["operation"]), (&json!("tenant-7/a b?&#"), &json!("write_no_extend")));
-    assert_eq!(found["instances"][0]["id"], "n1");
-    assert!(agent.text(&["ring", "lookup", "ingester", "k"]).contains("n1     ACTIVE  z"));
-    assert_eq!(agent.json(&["ring", "lookup", "ingester", "--hash", "0xffffFFFF"])["hash"], u32::MAX);
-    assert!(agent.text(&["ring", "lookup", "ingester", "--hash", "12"]).contains("\nhash 12; a request"));
-    for hash in ["4294967296", "0x100000000", "-1", "0x", "0x+1", "ff"] {
-        assert_ends(&agent.ask(&["ring", "lookup", "ingester", "--hash", hash]), 2, &["0 to 4294967295"]);
-    }
-    assert_ends(&agent.ask(&["ring", "forget", "ingester", "gone"]), 1, &["there is no instance gone"]);
-    assert_ends(&agent.ask(&["ring", "forget", "ingester"]), 2, &["required arguments were not provided"]);
-    assert_ends(&agent.ask(&["ring", "forget", "ingester", "n1", "--dry-run"]), 2, &["cannot be used with"]);
-    assert!(agent.text(&["ring", "read-only", "ingester"]).contains("accepts reads only"));
-    assert!(agent.text(&["ring", "ingester", "--where", "read-only=yes"]).contains("\nn1 "));
-    let again = agent.ask(&["ring", "read-only", "ingester"]);
-    assert!(String::from_utf8_lossy(&again.stderr).contains("warning: the instance accepts writes again"), "{again:?}");
-    assert_eq!(agent.json(&["ring", "read-only", "ingester", "--off"]), json!({ "read_only": false }));
-
-    agent.eventually(&["partitions", "ingest", "--output", "json"], |ring| ring["partitions"][0]["state"] == "ACTIVE");
-    assert!(agent.text(&["partitions"]).contains("7          ACTIVE  no      n1"), "{}", agent.text(&["partitions"]));
-    let changed = agent.json(&["partitions", "state", "ingest", "7", "inactive"]);
-    assert_eq!(changed["partitions"][0]["state"], "INACTIVE");
-    agent.text(&["partitions", "lock", "ingest", "7"]);
-    let refused = agent.ask(&["partitions", "state", "ingest", "7", "active"]);
-    assert_ends(&refused, 1, &["the state of partition 7 is locked"]);
-    assert!(agent.text(&["partitions"]).contains("100 %      healthy"), "{}", agent.text(&["partitions"]));
-    assert_ends(&agent.ask(&["partitions", "forget", "ingest", "gone"]), 1, &["there is no owner gone"]);
-    assert_eq!(agent.json(&["partitions", "forget", "ingest", "n1"]), json!({ "forgotten": true }));
-
-    // Adding a second instance moves about half of the keys, whether the ring comes from a node or a file.
-    let plan = agent.text(&["ring", "plan", "ingester", "--add", "n2=z"]);
-    assert!(plan.contains(" of all data would be copied, in ") && plan.contains("\nn2        z     0 %"), "{plan}");
-    let (_saved, file) = written(&agent.json(&["ring", "ingester", "--tokens"]).to_string());
-    let planned =
-        |what: &[&str]| json_of(&run(&[&["ring", "plan", "--output", "json", "--file", &file], what].concat()));
-    assert_eq!(planned(&["--add", "n2=z"]), agent.json(&["ring", "plan", "ingester", "--add", "n2=z"]));
-    assert_eq!(planned(&["--remove", "n1"])["instances"][0]["lost"], 1_u64 << 32);
-    assert_ends(
-        &agent.ask(&["ring", "plan", "ingester", "--remove", "n9"]),
-        1,
-        &["there is no instance \"n9\" in this ring"],
-    );
-    assert_ends(&agent.ask(&["ring", "plan", "ingester"]), 1, &["no change to plan"]);
-
-    let key = "annulus/kv/a b/../c?";
-    assert_ends(&agent.ask(&["kv", "get", key]), 1, &["there is no key"]);
-    assert!(agent.text(&["kv", "put", key, r#"{"colour": "red"}"#]).starts_with("written, version "));
-    let read = agent.json(&["kv", "get", key]);
-    assert_eq!((&read["key"], &read["value"]["colour"]["value"]), (&json!(key), &json!("red")));
-    assert!(agent.text(&["kv", "get", key]).contains("\"value\": \"red\""));
-    assert_ends(&agent.ask(&["kv", "put", key, "{}", "--if-version", "0"]), 1, &["has version"]);
-    assert_ends(&agent.ask(&["kv", "put", key, "{"]), 1, &["VALUE is not JSON"]);
-    assert_eq!(agent.text(&["kv", "list", "annulus/"]), format!("{key}\n"));
-
-    let mut put = agent.command(&["kv", "put", key, "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    put.stdin.take().unwrap().write_all(br#"{"colour": "blue"}"#).unwrap();
-    assert!(put.wait().unwrap().success());
-    assert_eq!(agent.json(&["kv", "get", key])["value"]["colour"]["value"], "blue");
-
-    assert_eq!(agent.json(&["kv", "delete", key]), json!({ "deleted": true }));
-    assert_eq!(agent.text(&["kv", "list", "annulus/"]), "");
-
-    let status = agent.json(&["migrate", "status"]);
-    assert_eq!((&status["phase"], &status["store"]), (&json!("solo"), &json!("memberlist")));
-    assert!(agent.text(&["migrate", "status"]).contains("primary  memberlist"));
-
-    agent.child.signal("TERM");
-    assert_eq!(agent.ends_with(), Some(0));
-    let mut printed = String::new();
-    agent.child.stdout.take().unwrap().read_to_string(&mut printed).unwrap();
-    assert_eq!(printed, "", "an agent prints nothing but its log");
-}
-
-#[test]
 fn wait_for_port_keeps_the_instance_joining_until_the_port_accepts_connections() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
     let _inside = runtime.enter();
@@ -539,86 +428,6 @@ fn a_node_with_one_store_has_neither_parity_nor_preflight_nor_a_log() {
         assert_ends(&output, 1, &["annulus: this node has one store; a migration needs two (kv.store: multi)"]);
         assert!(output.stdout.is_empty(), "{output:?}");
     }
-}
-
-#[test]
-fn preflight_treats_unchecked_members_as_blockers_unless_partial() {
-    let runtime = RuntimeFile::new(WIRED);
-    let config = two_stores(&runtime, "memberlist", "inmemory");
-    let first = Agent::start(&config);
-    let address = first.json(&["members"])["members"][0]["address"].as_str().unwrap().to_owned();
-    let joins = format!("bind_port: 0, join_members: ['{address}']");
-    // Runtime files with equal content agree, whatever their paths.
-    let copy = RuntimeFile::new(WIRED);
-    let second =
-        Agent::start(&two_stores(&copy, "memberlist", "inmemory").replace("bind_port: 0", &joins).replace("n1", "n2"));
-    // A member whose API cannot be queried, like a dskit member.
-    let third = Agent::start(&GOOD.replace("bind_port: 0", &joins).replace("n1", "n3"));
-    for agent in [&first, &second, &third] {
-        let all = |answer: &Value| answer["rings"][0]["instances"].as_array().is_some_and(|all| all.len() == 3);
-        agent.eventually(&["ring", "--output", "json"], all);
-        let all = |answer: &Value| answer["members"].as_array().is_some_and(|all| all.len() == 3);
-        agent.eventually(&["members", "--output", "json"], all);
-    }
-    let both = format!("{},{}", first.url, second.url);
-    // No instance writes heartbeats in this test, and n3 has no second store.
-    let overrides = ["--override", "heartbeats=a test", "--override", "mirroring=a test"];
-    let preflight =
-        |nodes: &str, more: &[&str]| run(&[&["migrate", "preflight", "--node", nodes], &overrides[..], more].concat());
-    let in_the_way = |output: &Output| -> Vec<String> {
-        let report = json_of(output);
-        report["in_the_way"].as_array().unwrap().iter().map(|reason| reason.as_str().unwrap().to_owned()).collect()
-    };
-
-    let output = preflight(&both, &["--partial", "--output", "json"]);
-    assert_ends(&output, 1, &[]);
-    for reason in ["n1: mirroring is off", "n2: mirroring is off"] {
-        assert!(in_the_way(&output).contains(&reason.to_owned()), "{output:?}");
-    }
-    runtime.write(MIRROR);
-    copy.write(MIRROR);
-    let partial = ["migrate", "preflight", "--node", &both, "--partial", "--output", "json"];
-    first.eventually(&[&partial[..], &overrides].concat(), |report| report["safe"] == true);
-    let text = text_of(&run(&partial[..5]));
-    assert!(text.contains("[heartbeats: unknown]\n") && text.contains("n3 [mirroring: closed]\n"), "{text}");
-    assert_ends(&preflight(&both, &["--override", "moon=full"]), 2, &["there is no gate moon"]);
-
-    let forgotten = "cluster members not checked: n3";
-    let report = json_of(&preflight(&both, &partial[4..]));
-    assert_eq!(report["in_the_way"], json!([]));
-    assert!(report["warnings"].as_array().unwrap().contains(&json!(forgotten)), "{report}");
-    let text = stdout(&preflight(&both, &["--partial"]));
-    assert!(
-        text.contains("\nsafe: nothing blocks the flip\n") && text.contains(&format!("warning: {forgotten}\n")),
-        "{text}"
-    );
-    assert!(
-        text.lines().any(|line| line.starts_with("n1 ")) && text.lines().any(|line| line.starts_with("n2 ")),
-        "{text}"
-    );
-
-    let output = preflight(&both, &[]);
-    assert_ends(&output, 1, &[]);
-    let text = text_of(&output);
-    assert!(text.contains("NOT SAFE YET:\n") && text.contains(forgotten) && text.contains("use --partial"), "{text}");
-
-    // Querying one node is not enough either.
-    let report = json_of(&preflight(&first.url, &["--output", "json"]));
-    let reason = "cluster members not checked: n2, n3";
-    assert_eq!(report["safe"], false);
-    assert_eq!(report["blockers"], json!([{ "node": null, "gate": "others", "state": "unknown", "reason": reason }]));
-
-    // An explicitly named node that does not respond is a blocker, even in a partial check.
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let output = preflight(&format!("{both},{free}"), &["--partial", "--output", "json"]);
-    assert_ends(&output, 1, &[]);
-    let reasons = in_the_way(&output);
-    assert!(matches!(&reasons[..], [reason] if reason.contains("cannot reach the node at")), "{reasons:?}");
-    let output = preflight(&format!("{both},{}", third.url), &["--output", "json"]);
-    assert_ends(&output, 1, &[]);
-    assert!(in_the_way(&output).iter().any(|reason| reason.contains("has one store")), "{output:?}");
-
-    assert_ends(&run(&["migrate", "parity", "--node", &both]), 1, &["queries one node"]);
 }
 
 #[test]
@@ -895,15 +704,6 @@ pub(crate) fn helps(command: &str) -> Vec<(String, String)> {
     all
 }
 
-#[test]
-fn help_lists_commands_and_nested_subcommands() {
-    let commands: Vec<_> = helps("").into_iter().map(|(command, _)| command).collect();
-    for known in ["", "agent", "ring lookup", "migrate preflight", "label plan", "keygen", "keys remove", "decode"] {
-        assert!(commands.contains(&known.to_owned()), "{known:?} is not in {commands:?}");
-    }
-    assert!(!commands.iter().any(|command| command.ends_with("help")), "{commands:?}");
-}
-
 mod slow {
     use super::*;
 
@@ -1058,5 +858,224 @@ mod slow {
         let flipped = flip(r#"multikv_primary_store{store="memberlist"} == 1"#);
         assert_ends(&flipped, 1, &["the check failed, rolling back", "multikv_primary_store"]);
         assert_eq!(agent.json(&["migrate", "status"])["primary"], "inmemory");
+    }
+
+    #[test]
+    fn agent_serves_client_commands_and_exits_cleanly_on_sigterm() {
+        let zones = GOOD.replace("bind_port: 0", "bind_port: 0, zone_aware_routing: { enabled: true, role: bridge }");
+        let mut agent = Agent::start(&format!("{zones}{PARTITIONS}"));
+
+        let waited = agent.json(&["wait", "--for", "ready,members=1,instances=ingester:1,primary=memberlist"]);
+        assert_eq!((&waited["met"], &waited["missing"]), (&json!(true), &json!([])));
+        let late = agent.ask(&["wait", "--for", "members=2", "--timeout", "1ms"]);
+        assert_eq!((late.status.code(), &*late.stdout), (Some(1), &b"timed out: n1: 1 of 2 members\n"[..]));
+
+        let folder = TempDir::new().unwrap();
+        let bundle = folder.path().join("bundle").display().to_string();
+        assert_eq!(agent.json(&["debug", "bundle", "--file", &bundle])["silent"], json!([]));
+        assert_ends(&agent.ask(&["debug", "bundle", "--file", &bundle]), 1, &["cannot create"]);
+        let lines = fs::read_to_string(&bundle).unwrap();
+        let node: Value = serde_json::from_str(lines.lines().nth(1).unwrap()).unwrap();
+        assert_eq!(node["answers"]["/api/v1/summary"]["node"], "n1");
+        assert!(node["answers"]["/metrics"].as_str().unwrap().contains("# TYPE"));
+
+        let printed = agent.text(&["debug", "bundle", "--file", "-"]);
+        let lines: Vec<Value> = printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        assert!(lines.len() == 2 && lines[1]["answers"]["/api/v1/summary"]["node"] == "n1", "{printed}");
+
+        let members = agent.json(&["members"]);
+        assert_eq!((&members["members"][0]["name"], &members["members"][0]["state"]), (&json!("n1"), &json!("alive")));
+        let text = agent.text(&["members"]);
+        assert!(text.starts_with("NAME") && text.contains("n1    alive  127.0.0.1:"), "{text}");
+        assert!(!agent.text(&["members", "--where", "state=!alive", "--sort", "since"]).contains("n1"));
+        assert_ends(&agent.ask(&["members", "--sort", "age"]), 1, &["there is no column \"age\"", "name, state"]);
+        assert_eq!((&members["members"][0]["zone"], &members["members"][0]["role"]), (&json!("z"), &json!("bridge")));
+        assert!(text.contains("zones: z (live members 1, bridges 1)"), "{text}");
+
+        let ring = agent.json(&["ring", "ingester"]);
+        assert_eq!((&ring["name"], &ring["instances"][0]["id"]), (&json!("ingester"), &json!("n1")));
+        let text = agent.text(&["ring"]);
+        assert!(text.contains("ring ingester") && text.contains("100 %") && text.contains("10.0.0.5:9095"), "{text}");
+        assert_ends(&agent.ask(&["ring", "nope"]), 1, &["annulus: there is no ring \"nope\"; this node has: ingester"]);
+
+        let found = agent.json(&["ring", "lookup", "ingester", "tenant-7/a b?&#", "--op", "write_no_extend"]);
+        assert_eq!((&found["key"], &found["operation"]), (&json!("tenant-7/a b?&#"), &json!("write_no_extend")));
+        assert_eq!(found["instances"][0]["id"], "n1");
+        assert!(agent.text(&["ring", "lookup", "ingester", "k"]).contains("n1     ACTIVE  z"));
+        assert_eq!(agent.json(&["ring", "lookup", "ingester", "--hash", "0xffffFFFF"])["hash"], u32::MAX);
+        assert!(agent.text(&["ring", "lookup", "ingester", "--hash", "12"]).contains("\nhash 12; a request"));
+        for hash in ["4294967296", "0x100000000", "-1", "0x", "0x+1", "ff"] {
+            assert_ends(&agent.ask(&["ring", "lookup", "ingester", "--hash", hash]), 2, &["0 to 4294967295"]);
+        }
+        assert_ends(&agent.ask(&["ring", "forget", "ingester", "gone"]), 1, &["there is no instance gone"]);
+        assert_ends(&agent.ask(&["ring", "forget", "ingester"]), 2, &["required arguments were not provided"]);
+        assert_ends(&agent.ask(&["ring", "forget", "ingester", "n1", "--dry-run"]), 2, &["cannot be used with"]);
+        assert!(agent.text(&["ring", "read-only", "ingester"]).contains("accepts reads only"));
+        assert!(agent.text(&["ring", "ingester", "--where", "read-only=yes"]).contains("\nn1 "));
+        let again = agent.ask(&["ring", "read-only", "ingester"]);
+        assert!(
+            String::from_utf8_lossy(&again.stderr).contains("warning: the instance accepts writes again"),
+            "{again:?}"
+        );
+        assert_eq!(agent.json(&["ring", "read-only", "ingester", "--off"]), json!({ "read_only": false }));
+
+        agent.eventually(&["partitions", "ingest", "--output", "json"], |ring| {
+            ring["partitions"][0]["state"] == "ACTIVE"
+        });
+        assert!(
+            agent.text(&["partitions"]).contains("7          ACTIVE  no      n1"),
+            "{}",
+            agent.text(&["partitions"])
+        );
+        let changed = agent.json(&["partitions", "state", "ingest", "7", "inactive"]);
+        assert_eq!(changed["partitions"][0]["state"], "INACTIVE");
+        agent.text(&["partitions", "lock", "ingest", "7"]);
+        let refused = agent.ask(&["partitions", "state", "ingest", "7", "active"]);
+        assert_ends(&refused, 1, &["the state of partition 7 is locked"]);
+        assert!(agent.text(&["partitions"]).contains("100 %      healthy"), "{}", agent.text(&["partitions"]));
+        assert_ends(&agent.ask(&["partitions", "forget", "ingest", "gone"]), 1, &["there is no owner gone"]);
+        assert_eq!(agent.json(&["partitions", "forget", "ingest", "n1"]), json!({ "forgotten": true }));
+
+        // Adding a second instance moves about half of the keys, whether the ring comes from a node or a file.
+        let plan = agent.text(&["ring", "plan", "ingester", "--add", "n2=z"]);
+        assert!(plan.contains(" of all data would be copied, in ") && plan.contains("\nn2        z     0 %"), "{plan}");
+        let (_saved, file) = written(&agent.json(&["ring", "ingester", "--tokens"]).to_string());
+        let planned =
+            |what: &[&str]| json_of(&run(&[&["ring", "plan", "--output", "json", "--file", &file], what].concat()));
+        assert_eq!(planned(&["--add", "n2=z"]), agent.json(&["ring", "plan", "ingester", "--add", "n2=z"]));
+        assert_eq!(planned(&["--remove", "n1"])["instances"][0]["lost"], 1_u64 << 32);
+        assert_ends(
+            &agent.ask(&["ring", "plan", "ingester", "--remove", "n9"]),
+            1,
+            &["there is no instance \"n9\" in this ring"],
+        );
+        assert_ends(&agent.ask(&["ring", "plan", "ingester"]), 1, &["no change to plan"]);
+
+        let key = "annulus/kv/a b/../c?";
+        assert_ends(&agent.ask(&["kv", "get", key]), 1, &["there is no key"]);
+        assert!(agent.text(&["kv", "put", key, r#"{"colour": "red"}"#]).starts_with("written, version "));
+        let read = agent.json(&["kv", "get", key]);
+        assert_eq!((&read["key"], &read["value"]["colour"]["value"]), (&json!(key), &json!("red")));
+        assert!(agent.text(&["kv", "get", key]).contains("\"value\": \"red\""));
+        assert_ends(&agent.ask(&["kv", "put", key, "{}", "--if-version", "0"]), 1, &["has version"]);
+        assert_ends(&agent.ask(&["kv", "put", key, "{"]), 1, &["VALUE is not JSON"]);
+        assert_eq!(agent.text(&["kv", "list", "annulus/"]), format!("{key}\n"));
+
+        let mut put =
+            agent.command(&["kv", "put", key, "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        put.stdin.take().unwrap().write_all(br#"{"colour": "blue"}"#).unwrap();
+        assert!(put.wait().unwrap().success());
+        assert_eq!(agent.json(&["kv", "get", key])["value"]["colour"]["value"], "blue");
+
+        assert_eq!(agent.json(&["kv", "delete", key]), json!({ "deleted": true }));
+        assert_eq!(agent.text(&["kv", "list", "annulus/"]), "");
+
+        let status = agent.json(&["migrate", "status"]);
+        assert_eq!((&status["phase"], &status["store"]), (&json!("solo"), &json!("memberlist")));
+        assert!(agent.text(&["migrate", "status"]).contains("primary  memberlist"));
+
+        agent.child.signal("TERM");
+        assert_eq!(agent.ends_with(), Some(0));
+        let mut printed = String::new();
+        agent.child.stdout.take().unwrap().read_to_string(&mut printed).unwrap();
+        assert_eq!(printed, "", "an agent prints nothing but its log");
+    }
+
+    #[test]
+    fn preflight_treats_unchecked_members_as_blockers_unless_partial() {
+        let runtime = RuntimeFile::new(WIRED);
+        let config = two_stores(&runtime, "memberlist", "inmemory");
+        let first = Agent::start(&config);
+        let address = first.json(&["members"])["members"][0]["address"].as_str().unwrap().to_owned();
+        let joins = format!("bind_port: 0, join_members: ['{address}']");
+        // Runtime files with equal content agree, whatever their paths.
+        let copy = RuntimeFile::new(WIRED);
+        let second = Agent::start(
+            &two_stores(&copy, "memberlist", "inmemory").replace("bind_port: 0", &joins).replace("n1", "n2"),
+        );
+        // A member whose API cannot be queried, like a dskit member.
+        let third = Agent::start(&GOOD.replace("bind_port: 0", &joins).replace("n1", "n3"));
+        for agent in [&first, &second, &third] {
+            let all = |answer: &Value| answer["rings"][0]["instances"].as_array().is_some_and(|all| all.len() == 3);
+            agent.eventually(&["ring", "--output", "json"], all);
+            let all = |answer: &Value| answer["members"].as_array().is_some_and(|all| all.len() == 3);
+            agent.eventually(&["members", "--output", "json"], all);
+        }
+        let both = format!("{},{}", first.url, second.url);
+        // No instance writes heartbeats in this test, and n3 has no second store.
+        let overrides = ["--override", "heartbeats=a test", "--override", "mirroring=a test"];
+        let preflight = |nodes: &str, more: &[&str]| {
+            run(&[&["migrate", "preflight", "--node", nodes], &overrides[..], more].concat())
+        };
+        let in_the_way = |output: &Output| -> Vec<String> {
+            let report = json_of(output);
+            report["in_the_way"].as_array().unwrap().iter().map(|reason| reason.as_str().unwrap().to_owned()).collect()
+        };
+
+        let output = preflight(&both, &["--partial", "--output", "json"]);
+        assert_ends(&output, 1, &[]);
+        for reason in ["n1: mirroring is off", "n2: mirroring is off"] {
+            assert!(in_the_way(&output).contains(&reason.to_owned()), "{output:?}");
+        }
+        runtime.write(MIRROR);
+        copy.write(MIRROR);
+        let partial = ["migrate", "preflight", "--node", &both, "--partial", "--output", "json"];
+        first.eventually(&[&partial[..], &overrides].concat(), |report| report["safe"] == true);
+        let text = text_of(&run(&partial[..5]));
+        assert!(text.contains("[heartbeats: unknown]\n") && text.contains("n3 [mirroring: closed]\n"), "{text}");
+        assert_ends(&preflight(&both, &["--override", "moon=full"]), 2, &["there is no gate moon"]);
+
+        let forgotten = "cluster members not checked: n3";
+        let report = json_of(&preflight(&both, &partial[4..]));
+        assert_eq!(report["in_the_way"], json!([]));
+        assert!(report["warnings"].as_array().unwrap().contains(&json!(forgotten)), "{report}");
+        let text = stdout(&preflight(&both, &["--partial"]));
+        assert!(
+            text.contains("\nsafe: nothing blocks the flip\n") && text.contains(&format!("warning: {forgotten}\n")),
+            "{text}"
+        );
+        assert!(
+            text.lines().any(|line| line.starts_with("n1 ")) && text.lines().any(|line| line.starts_with("n2 ")),
+            "{text}"
+        );
+
+        let output = preflight(&both, &[]);
+        assert_ends(&output, 1, &[]);
+        let text = text_of(&output);
+        assert!(
+            text.contains("NOT SAFE YET:\n") && text.contains(forgotten) && text.contains("use --partial"),
+            "{text}"
+        );
+
+        // Querying one node is not enough either.
+        let report = json_of(&preflight(&first.url, &["--output", "json"]));
+        let reason = "cluster members not checked: n2, n3";
+        assert_eq!(report["safe"], false);
+        assert_eq!(
+            report["blockers"],
+            json!([{ "node": null, "gate": "others", "state": "unknown", "reason": reason }])
+        );
+
+        // An explicitly named node that does not respond is a blocker, even in a partial check.
+        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let output = preflight(&format!("{both},{free}"), &["--partial", "--output", "json"]);
+        assert_ends(&output, 1, &[]);
+        let reasons = in_the_way(&output);
+        assert!(matches!(&reasons[..], [reason] if reason.contains("cannot reach the node at")), "{reasons:?}");
+        let output = preflight(&format!("{both},{}", third.url), &["--output", "json"]);
+        assert_ends(&output, 1, &[]);
+        assert!(in_the_way(&output).iter().any(|reason| reason.contains("has one store")), "{output:?}");
+
+        assert_ends(&run(&["migrate", "parity", "--node", &both]), 1, &["queries one node"]);
+    }
+
+    #[test]
+    fn help_lists_commands_and_nested_subcommands() {
+        let commands: Vec<_> = helps("").into_iter().map(|(command, _)| command).collect();
+        for known in ["", "agent", "ring lookup", "migrate preflight", "label plan", "keygen", "keys remove", "decode"]
+        {
+            assert!(commands.contains(&known.to_owned()), "{known:?} is not in {commands:?}");
+        }
+        assert!(!commands.iter().any(|command| command.ends_with("help")), "{commands:?}");
     }
 }

@@ -58,21 +58,6 @@ impl Fleet {
 }
 
 #[test]
-fn peers_do_not_vouch_for_the_damaged_disk_of_a_node_that_was_cut_off() {
-    let mut fleet = Fleet::new(3);
-    fleet.fill();
-    fleet.cut(&[2], &[0, 1]);
-    fleet.advance(MINUTE);
-    fleet.add(2, "only here", "entry");
-    fleet.confirm(2, "only here", 1).unwrap();
-    fleet.kill(&[2]);
-    fs::write(fleet.file(2), "damaged").unwrap();
-    fleet.heal();
-    fleet.start(&[2]);
-    fleet.assert_doubt(ALL, "disk_set_aside");
-}
-
-#[test]
 fn a_stop_on_a_full_disk_raises_a_doubt_unless_it_had_room_again_in_time() {
     for has_room_in_time in [false, true] {
         let mut fleet = Fleet::new(1);
@@ -110,37 +95,6 @@ fn an_unreadable_record_is_a_doubt() {
     fs::write(fleet.file(0).with_file_name("doubts.json"), "{").unwrap();
     fleet.start(&[0]);
     fleet.assert_doubt(&[0], "disk_set_aside");
-}
-
-#[test]
-fn a_minority_exports_nothing_and_new_nodes_do_not_make_it_a_majority() {
-    let mut fleet = Fleet::new(3);
-    fleet.fill();
-    fleet.kill(ALL);
-    // A node that dies early has not saved this file yet.
-    fs::remove_file(fleet.file(0).with_file_name("doubts.json")).unwrap();
-    fleet.start(&[0]);
-    let new = [fleet.cluster.add(), fleet.cluster.add()];
-    fleet.advance(2 * MINUTE);
-    fleet.assert_finding("disk_unchecked", "may be old");
-    for node in [0, new[0], new[1]] {
-        assert!(fleet.export(node).unwrap_err().contains("only 1 of the 3 members"));
-    }
-    assert!(fleet.skip(0).contains("only 1 of the 3 members"));
-    fleet.export(new[1]).unwrap();
-}
-
-#[test]
-fn a_member_with_an_empty_disk_counts_only_if_a_peer_kept_running() {
-    let mut fleet = Fleet::new(2);
-    fleet.fill();
-    for killed in [&[1][..], &[0, 1]] {
-        fleet.kill(killed);
-        fleet.wipe(1);
-        fleet.advance(MINUTE);
-        fleet.start(killed);
-        assert_eq!(fleet.export(0).is_ok(), killed == [1], "{killed:?}");
-    }
 }
 
 #[test]
@@ -290,5 +244,51 @@ mod slow {
         fleet.cluster.leave(1);
         fleet.deploy(&[0]);
         fleet.assert_no_doubt();
+    }
+
+    #[test]
+    fn peers_do_not_vouch_for_the_damaged_disk_of_a_node_that_was_cut_off() {
+        let mut fleet = Fleet::new(3);
+        fleet.fill();
+        fleet.cut(&[2], &[0, 1]);
+        fleet.advance(MINUTE);
+        fleet.add(2, "only here", "entry");
+        fleet.confirm(2, "only here", 1).unwrap();
+        fleet.kill(&[2]);
+        fs::write(fleet.file(2), "damaged").unwrap();
+        fleet.heal();
+        fleet.start(&[2]);
+        fleet.assert_doubt(ALL, "disk_set_aside");
+    }
+
+    #[test]
+    fn a_minority_exports_nothing_and_new_nodes_do_not_make_it_a_majority() {
+        let mut fleet = Fleet::new(3);
+        fleet.fill();
+        fleet.kill(ALL);
+        // A node that dies early has not saved this file yet.
+        fs::remove_file(fleet.file(0).with_file_name("doubts.json")).unwrap();
+        fleet.start(&[0]);
+        let new = [fleet.cluster.add(), fleet.cluster.add()];
+        fleet.advance(2 * MINUTE);
+        fleet.assert_finding("disk_unchecked", "may be old");
+        for node in [0, new[0], new[1]] {
+            assert!(fleet.export(node).unwrap_err().contains("only 1 of the 3 members"));
+        }
+        assert!(fleet.skip(0).contains("only 1 of the 3 members"));
+        fleet.export(new[1]).unwrap();
+    }
+
+    #[test]
+    fn a_member_with_an_empty_disk_counts_only_if_a_peer_kept_running() {
+        let mut fleet = Fleet::new(2);
+        fleet.fill();
+        for killed in [&[1][..], &[0, 1]] {
+            fleet.kill(killed);
+            fleet.wipe(1);
+            fleet.advance(MINUTE);
+            fleet.start(killed);
+            assert_eq!(fleet.export(0).is_ok(), killed == [1], "{killed:?}");
+        }
     }
 }

@@ -219,45 +219,6 @@ fn unexpanded_placeholders_are_rejected_with_the_supported_alternative() {
 }
 
 #[test]
-fn undialable_addresses_are_rejected_in_every_address_setting() {
-    for ip in ["0.0.0.0", "0.0.0.1", "::", "::ffff:0.0.0.0", "224.0.0.1", "ff02::1", "255.255.255.255", "fe80::1"] {
-        let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
-        let node = "node: {id: n}\n";
-        assert_refused(
-            &format!("{node}memberlist: {{advertise_addr: '{ip}'}}\n"),
-            "memberlist.advertise_addr",
-            "address",
-        );
-        assert_refused(&format!("node: {{id: n, address: '{host}:9095'}}\n"), "node.address", "address");
-        for seed in [format!("{host}:7946"), format!("dns+{host}:7946"), ip.to_owned()] {
-            let seeds = format!("{node}memberlist: {{join_members: ['a:1', '{seed}']}}\n");
-            assert_refused(&seeds, "memberlist.join_members[1]", "address");
-        }
-        assert_refused(
-            &format!("{node}kv: {{store: consul, consul: {{host: '{host}:8500'}}}}\n"),
-            "kv.consul.host",
-            "address",
-        );
-        let etcd = format!("{node}kv: {{store: etcd, etcd: {{endpoints: ['{host}:2379']}}}}\n");
-        assert_refused(&etcd, "kv.etcd.endpoints[0]", "address");
-    }
-    for (rest, key, part) in [
-        ("node: {id: n, address: '127.1:9095'}", "node.address", "neither a host name nor an IP address"),
-        ("node: {id: n, address: '0:9095'}", "node.address", "neither a host name nor an IP address"),
-        ("node: {id: n, address: '10.0.0.256:9095'}", "node.address", "neither a host name nor an IP address"),
-        ("memberlist: {advertise_addr: '::ffff:10.0.0.1'}", "memberlist.advertise_addr", "10.0.0.1"),
-        // Without this check, startup would fail with `Invalid argument (os error 22)`.
-        ("memberlist: {bind_addr: 'fe80::1'}", "memberlist.bind_addr[0]", "link-local"),
-        ("memberlist: {bind_addr: [10.0.0.1, 'ff02::1']}", "memberlist.bind_addr[1]", "multicast"),
-        ("http: {listen: '[fe80::1]:8080'}", "http.listen", "link-local"),
-        ("http: {listen: '224.0.0.1:8080'}", "http.listen", "multicast"),
-    ] {
-        let node = if rest.starts_with("node") { "" } else { "node: {id: n}\n" };
-        assert_refused(&format!("{node}{rest}\n"), key, part);
-    }
-}
-
-#[test]
 fn suspicious_addresses_produce_warnings() {
     for (text, key) in [
         // Peers would connect to their own loopback interface.
@@ -433,4 +394,47 @@ fn valid_but_likely_unintended_settings_produce_warnings() {
     warned(&kept("30s"), "memberlist.obsolete_entries_timeout", "two push/pulls (1m)");
     assert_good(&kept("1m"));
     assert_good(&kept("0s"));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn undialable_addresses_are_rejected_in_every_address_setting() {
+        for ip in ["0.0.0.0", "0.0.0.1", "::", "::ffff:0.0.0.0", "224.0.0.1", "ff02::1", "255.255.255.255", "fe80::1"] {
+            let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
+            let node = "node: {id: n}\n";
+            assert_refused(
+                &format!("{node}memberlist: {{advertise_addr: '{ip}'}}\n"),
+                "memberlist.advertise_addr",
+                "address",
+            );
+            assert_refused(&format!("node: {{id: n, address: '{host}:9095'}}\n"), "node.address", "address");
+            for seed in [format!("{host}:7946"), format!("dns+{host}:7946"), ip.to_owned()] {
+                let seeds = format!("{node}memberlist: {{join_members: ['a:1', '{seed}']}}\n");
+                assert_refused(&seeds, "memberlist.join_members[1]", "address");
+            }
+            assert_refused(
+                &format!("{node}kv: {{store: consul, consul: {{host: '{host}:8500'}}}}\n"),
+                "kv.consul.host",
+                "address",
+            );
+            let etcd = format!("{node}kv: {{store: etcd, etcd: {{endpoints: ['{host}:2379']}}}}\n");
+            assert_refused(&etcd, "kv.etcd.endpoints[0]", "address");
+        }
+        for (rest, key, part) in [
+            ("node: {id: n, address: '127.1:9095'}", "node.address", "neither a host name nor an IP address"),
+            ("node: {id: n, address: '0:9095'}", "node.address", "neither a host name nor an IP address"),
+            ("node: {id: n, address: '10.0.0.256:9095'}", "node.address", "neither a host name nor an IP address"),
+            ("memberlist: {advertise_addr: '::ffff:10.0.0.1'}", "memberlist.advertise_addr", "10.0.0.1"),
+            // Without this check, startup would fail with `Invalid argument (os error 22)`.
+            ("memberlist: {bind_addr: 'fe80::1'}", "memberlist.bind_addr[0]", "link-local"),
+            ("memberlist: {bind_addr: [10.0.0.1, 'ff02::1']}", "memberlist.bind_addr[1]", "multicast"),
+            ("http: {listen: '[fe80::1]:8080'}", "http.listen", "link-local"),
+            ("http: {listen: '224.0.0.1:8080'}", "http.listen", "multicast"),
+        ] {
+            let node = if rest.starts_with("node") { "" } else { "node: {id: n}\n" };
+            assert_refused(&format!("{node}{rest}\n"), key, part);
+        }
+    }
 }
