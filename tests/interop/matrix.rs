@@ -38,7 +38,7 @@ fn every_test_cited_for_an_upstream_scenario_exists() {
     assert!(named.len() > 50, "{named:?}");
     for test in named {
         let (module, name) = test.rsplit_once("::").unwrap();
-        let file = format!("{}.rs", module.replace("::", "/"));
+        let file = format!("{}.rs", module.trim_end_matches("::slow").replace("::", "/"));
         let found = ["tests", "core/src", "src"]
             .iter()
             .find_map(|folder| std::fs::read_to_string(annulus_testkit::root().join(folder).join(&file)).ok());
