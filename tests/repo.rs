@@ -133,13 +133,14 @@ fn modules_import_only_from_lower_layers() {
 /// The folders of the gossip store, from the bottom. Each may import only those before it.
 const GOSSIP_LAYERS: [&str; 6] = ["state", "merge", "spread", "repair", "durability", "transfer"];
 
+/// The folders of the multi store, in the same order.
+const MIGRATION_LAYERS: [&str; 6] = ["model", "shared", "machines", "gates", "status", "core"];
+
 #[test]
 fn the_folders_of_the_gossip_store_import_in_one_direction() {
     let root = annulus_testkit::root().join("core/src/kv/gossip");
     for (level, layer) in GOSSIP_LAYERS.into_iter().enumerate() {
-        let mut files = vec![root.join(layer).with_extension("rs")];
-        collect(&root.join(layer), &mut files);
-        for file in files {
+        for file in files_of(&root, layer) {
             let text = fs::read_to_string(&file).unwrap();
             for import in text.lines().filter(|line| line.starts_with("use crate::") || line.starts_with("use super::"))
             {
@@ -148,6 +149,36 @@ fn the_folders_of_the_gossip_store_import_in_one_direction() {
             }
         }
     }
+}
+
+/// An import through the re-exports in `migration.rs` fails too, because it would hide its layer.
+#[test]
+fn the_folders_of_the_migration_import_in_one_direction() {
+    let root = annulus_testkit::root().join("core/src/migration");
+    let mut imports = 0;
+    for (level, layer) in MIGRATION_LAYERS.into_iter().enumerate() {
+        for file in files_of(&root, layer).into_iter().filter(|file| !file.ends_with("tests.rs")) {
+            let depth = file.strip_prefix(&root).unwrap().components().count();
+            let ways_to_root = ["crate::migration::".to_owned(), "super::".repeat(depth)];
+            for line in fs::read_to_string(&file).unwrap().lines() {
+                let Some((_, path)) = line.split_once("use ").filter(|_| !line.starts_with([' ', '/'])) else {
+                    continue;
+                };
+                let Some(path) = ways_to_root.iter().find_map(|way| path.strip_prefix(way)) else { continue };
+                let folder = path.split("::").next().unwrap();
+                assert!(MIGRATION_LAYERS[..=level].contains(&folder), "{}: {line}", file.display());
+                imports += 1;
+            }
+        }
+    }
+    assert!(imports > 100, "only {imports} imports were found: the import scanner is probably broken");
+}
+
+/// Returns the file of a module in `root`, and those of its children.
+fn files_of(root: &Path, module: &str) -> Vec<PathBuf> {
+    let mut files = vec![root.join(module).with_extension("rs")];
+    collect(&root.join(module), &mut files);
+    files
 }
 
 fn collect(folder: &Path, into: &mut Vec<PathBuf>) {

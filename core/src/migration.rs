@@ -18,25 +18,25 @@
 //!
 //! # Layout
 //!
-//! [`MultiCore`] (`core`) owns a set of state machines, routes inputs to them and runs them in a fixed order. The state
-//! machines do not call each other. They borrow `shared`, which holds the rings known to readers and writers and the
-//! state that survives a crash, and they use one queue of store `requests`, which batches and paces them.
+//! Each layer imports only those that this list has before it.
 //!
-//! - `write_path`: runs user operations on the primary, and mirrors their changes through the outbox
-//! - `flip`: changes the primary, and switches mirroring on and off
-//! - `backfill`: copies existing keys to the secondary, and checks that every value fits there
-//! - `sweep`: compares the values of all keys
-//! - `parity`: compares the instances of rings, and reports on both comparisons
-//! - `repair`: decides whether the primary may overrule the secondary's values
-//! - `values`: differences and overwrites, for any value type
-//! - `restore`: fills an empty gossip store from the secondary at startup
-//! - `removals`: applies removals that left no tombstone in the primary
-//! - `gates`: the table of gates, and whether a flip or rollback is safe, on this node and for the fleet
-//! - `retirement`, `table_key`: the remaining uses of the old store, including leases
-//! - `data_loss`: the warning that values in gossip are not durable
-//! - `status`: the migration's status, events and problems
-//! - `read`: [`MonotonicWatch`], which keeps watches monotonic
-//! - `config`, `message`: settings, inputs and outputs
+//! 1. `model`: settings, inputs, outputs and reports, and the operations on application [`values`] of any type.
+//! 2. `shared`: the state that survives a crash, which includes the outboxes and the rings known to readers and
+//!    writers, and one queue of store requests, which batches and paces them.
+//! 3. `machines`: the state machines, which borrow the shared state.
+//!    - `write_path`: runs user operations on the primary, and mirrors their changes through the outbox
+//!    - `flip`: changes the primary
+//!    - `backfill`: copies existing keys to the secondary, and checks that every value fits there
+//!    - `sweep`: compares the values of all keys
+//!    - `parity`: compares the instances of rings, and reports on both comparisons
+//!    - `repair`: decides whether the primary may overrule the secondary's values
+//!    - `restore`: fills an empty gossip store from the secondary at startup
+//!    - `removals`: applies removals that left no tombstone in the primary
+//!    - `heartbeats`, `store_mismatch`, `access`: gather evidence for gates and problems
+//!    - `read`: [`MonotonicWatch`], which keeps watches monotonic
+//! 4. `gates` and `status`, which only read the machines: whether a flip or rollback is safe, on this node and for the
+//!    fleet, and the migration's status and problems.
+//! 5. `core`: [`MultiCore`] owns the machines, routes inputs to them and runs them in a fixed order.
 //!
 //! # Guarantees
 //! - Every acknowledged δ is always in the primary, the secondary or the outbox. With mirroring on, it eventually
@@ -51,60 +51,47 @@
 //!   removed there.
 //! - No operation hangs because of a flip.
 
-mod backfill;
-mod config;
 mod core;
-pub mod data_loss;
-mod flip;
 pub(crate) mod gates;
-mod message;
-mod parity;
-mod read;
-mod removals;
-mod repair;
-mod requests;
-mod restore;
-pub mod retirement;
+mod machines;
+mod model;
 mod shared;
 mod status;
-mod sweep;
-mod table_key;
 #[cfg(test)]
 pub(crate) mod tests;
-pub mod values;
-mod write_path;
 
-pub use self::config::limits::{KeyCheck, Sizer};
-pub use self::config::side::Side;
-pub use self::config::{MultiConfig, RuntimeMulti};
 pub use self::core::MultiCore;
-pub use self::gates::access::PrefixListing;
-pub use self::gates::objection::Objection;
-pub(crate) use self::gates::peers::{Match, match_instances};
-pub use self::gates::peers::{Peer, PeerKind};
 pub use self::gates::table as gate_table;
 pub use self::gates::verdict::{Blocker, FlipVerdict, minor_version, verdict_of};
 #[cfg(any(test, feature = "inspect"))]
-pub(crate) use self::gates::{
-    evidence::summarize_names,
-    heartbeats::{Evidence, Extra, Track, live_entry},
-    objection::{ppm, would_move},
-};
-pub use self::message::{Input, KeyCopy, OpEffect, OpId, OpKind, OpOutcome, Output, Task, TaskId, TaskResult};
-pub use self::parity::comparison::{ParityReport, ValueParity};
-pub use self::read::catch_up::CatchUp;
-pub use self::read::{MonotonicRead, MonotonicWatch, Read};
-pub use self::removals::Corrections;
-pub use self::repair::record::{Record, RecordUpdate};
-pub use self::restore::coverage::{Admission, Coverage};
-pub use self::shared::durable::Durable;
-pub use self::shared::view::{Phase, View};
-pub use self::status::event::MigrationEvent;
-pub(crate) use self::status::millis;
-pub use self::status::problems::{MigrationFault, MigrationProblem};
-pub use self::status::{
+pub(crate) use self::machines::heartbeats::{Evidence, Extra, Track, live_entry};
+pub use self::machines::read::catch_up::CatchUp;
+pub use self::machines::read::{MonotonicRead, MonotonicWatch, Read};
+pub use self::model::comparison::{ParityReport, ValueParity};
+pub use self::model::config::limits::{KeyCheck, Sizer};
+pub use self::model::config::side::Side;
+pub use self::model::config::{MultiConfig, RuntimeMulti};
+pub use self::model::corrections::Corrections;
+pub use self::model::coverage::{Admission, Coverage};
+pub use self::model::event::MigrationEvent;
+pub use self::model::message::PrefixListing;
+pub use self::model::message::{Input, KeyCopy, OpEffect, OpId, OpKind, OpOutcome, Output, Task, TaskId, TaskResult};
+pub use self::model::objection::Objection;
+#[cfg(any(test, feature = "inspect"))]
+pub(crate) use self::model::objection::{ppm, would_move};
+pub(crate) use self::model::peers::{Match, match_instances};
+pub use self::model::peers::{Peer, PeerKind};
+pub use self::model::problem::{MigrationFault, MigrationProblem};
+pub use self::model::progress::Progress;
+pub use self::model::queued::Queued;
+pub use self::model::record::{Record, RecordUpdate};
+pub(crate) use self::model::status::millis;
+#[cfg(any(test, feature = "inspect"))]
+pub(crate) use self::model::status::summarize_names;
+pub use self::model::status::{
     BackfillStatus, Gate, GateState, LargeValue, MigrationStatus, ParitySummary, PendingFlip, RestoreStatus, Rollback,
 };
-pub use self::sweep::findings::Progress;
-pub use self::table_key::{TableKey, TablePart};
-pub use self::write_path::queued::Queued;
+pub use self::model::table_key::{TableKey, TablePart};
+pub use self::model::view::{Phase, View};
+pub use self::model::{data_loss, retirement, values};
+pub use self::shared::durable::Durable;

@@ -1,70 +1,79 @@
 //! The multi store's main state machine. It owns the smaller ones, routes inputs to them and runs them in order.
 
+mod listings;
+mod queries;
+mod reconfigure;
+mod startup;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::backfill::Backfill;
-use super::backfill::size_check::Sizes;
-use super::config::MultiConfig;
-use super::config::side::Side;
-use super::flip::Flip;
-use super::gates::access::Access;
 use super::gates::evidence::{EvidenceCache, all_report};
-use super::gates::heartbeats::Heartbeats;
-use super::gates::peers::Peer;
-use super::message::{Input, Output, TaskId, TaskResult};
-use super::parity::Parity;
-use super::removals::Removals;
-use super::repair::{Repair, Request};
-use super::requests::job::{BackfillJob, Job, Reading, Requester};
-use super::requests::schedule::Sample;
-use super::restore::Restore;
-use super::restore::after_crash::AfterCrash;
+use super::machines::access::Access;
+use super::machines::backfill::Backfill;
+use super::machines::backfill::size_check::Sizes;
+use super::machines::flip::Flip;
+use super::machines::heartbeats::Heartbeats;
+use super::machines::parity::Parity;
+use super::machines::removals::Removals;
+use super::machines::repair::{Repair, Request};
+use super::machines::reporter::Reporter;
+use super::machines::restore::Restore;
+use super::machines::restore::after_crash::AfterCrash;
+use super::machines::store_mismatch::StoreMismatch;
+use super::machines::sweep::Sweep;
+use super::machines::sweep::findings::Findings;
+use super::machines::write_path::delivery::{Deliveries, Delivery, Outcome};
+use super::machines::write_path::ops::{self, Ops};
+use super::machines::write_path::unconfirmed;
+use super::model::config::MultiConfig;
+use super::model::config::side::Side;
+use super::model::event::MigrationEvent;
+use super::model::merge::merged;
+use super::model::message::{Input, Output, TaskId, TaskResult};
+use super::model::peers::Peer;
+use super::model::progress::Progress;
+use super::model::status::LargeValue;
+use super::model::view::View;
 use super::shared::durable::{Durable, RestoreStage};
-use super::shared::merge::merged;
-use super::shared::view::View;
+use super::shared::requests::job::{BackfillJob, Job, Reading, Requester};
+use super::shared::requests::schedule::Sample;
 use super::shared::{Shared, Signal};
-use super::status::LargeValue;
-use super::status::event::MigrationEvent;
-use super::status::reporter::Reporter;
-use super::status::store_mismatch::StoreMismatch;
-use super::sweep::Sweep;
-use super::sweep::findings::{Findings, Progress};
-use super::write_path::delivery::{Deliveries, Delivery, Outcome};
-use super::write_path::ops::{self, Ops};
-use super::write_path::unconfirmed;
 use crate::clock::Now;
 use crate::kv::beacons::Arrival;
 use crate::kv::{StoreError, StoreKind, Value, ValueSize};
+
+/// Minimum interval between checks of whether a rollback is safe.
+const ROLLBACK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state machine of a multi store. See the [module documentation](super).
 #[derive(Debug)]
 pub struct MultiCore {
     pub(super) shared: Shared,
-    pub(super) ops: Ops,
+    ops: Ops,
     deliveries: Deliveries,
     pub(super) backfill: Backfill,
-    pub(super) flip: Flip,
+    flip: Flip,
     pub(super) removals: Removals,
-    pub(super) restore: Restore,
-    pub(super) after_crash: AfterCrash,
-    pub(super) store_mismatch: StoreMismatch,
-    pub(super) heartbeats: Heartbeats,
-    pub(super) parity: Parity,
-    pub(super) sweep: Sweep,
-    pub(super) repair: Repair,
-    pub(super) sizes: Sizes,
-    pub(super) reporter: Reporter,
+    restore: Restore,
+    after_crash: AfterCrash,
+    store_mismatch: StoreMismatch,
+    heartbeats: Heartbeats,
+    parity: Parity,
+    sweep: Sweep,
+    repair: Repair,
+    sizes: Sizes,
+    reporter: Reporter,
     /// The gossip delay, if it is measured.
-    pub(super) arrival: Option<Arrival>,
+    arrival: Option<Arrival>,
     /// The live gossip members, if known.
-    pub(super) members: Option<Vec<Peer>>,
+    members: Option<Vec<Peer>>,
     /// The primary's keys that this node does not mirror, if they were listed.
-    pub(super) unmirrored: Option<Result<Vec<String>, String>>,
+    unmirrored: Option<Result<Vec<String>, String>>,
     /// Whether a ring's watch retains entries that the primary lost in a wipe or restore.
-    pub(super) retains_lost: bool,
-    pub(super) evidence: EvidenceCache,
-    pub(super) access: Access,
+    retains_lost: bool,
+    evidence: EvidenceCache,
+    access: Access,
     last_pump: Instant,
     /// The deadline for draining the outbox at shutdown.
     drain_until: Option<Instant>,
@@ -378,8 +387,8 @@ impl MultiCore {
         // A sweep beside the backfill would read every key that is not copied yet several times.
         let may_sweep = self.sweep.is_requested() || !self.backfill.is_progressing(&self.shared);
         if may_sweep && self.sweep.wants_circumstances(&self.shared, now) {
-            let circumstances = self.circumstances(now);
-            let heard_since = self.heard_since(now);
+            let circumstances = self.facts().circumstances(now);
+            let heard_since = self.facts().heard_since(now);
             let keys = self.sweep.findings().map_or_else(|| self.backfill.status().keys, Findings::size);
             self.sweep.begin(&mut self.shared, circumstances, heard_since, keys, now);
         }
@@ -394,7 +403,7 @@ impl MultiCore {
     }
 
     /// Dispatches queued signals to the state machines.
-    pub(super) fn dispatch_signals(&mut self, now: Now) {
+    fn dispatch_signals(&mut self, now: Now) {
         while let Some(signal) = self.shared.signals.pop_front() {
             let shared = &mut self.shared;
             match signal {
@@ -545,6 +554,15 @@ impl MultiCore {
             }
         };
         self.ops.on_delivered(shared, side, key, delivery.up_to, error);
+    }
+
+    /// Records the last time at which rollback was safe. Checks are throttled because the age is shown in seconds.
+    fn record_rollback_safe(&mut self, now: Now) {
+        let at = self.shared.durable.safe_at;
+        let recently_checked = at.is_some_and(|at| now.mono.saturating_duration_since(at) < ROLLBACK_CHECK_INTERVAL);
+        if self.shared.durable.primary == Side::B && !recently_checked && self.facts().can_roll_back(now) {
+            self.shared.durable.safe_at = Some(now.mono);
+        }
     }
 
     fn report(&mut self, now: Now) {

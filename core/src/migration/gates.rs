@@ -1,10 +1,9 @@
 //! Evaluates whether this node can safely flip, and whether it could roll back.
 
-pub(super) mod access;
+mod access;
 pub(super) mod evidence;
-pub(super) mod heartbeats;
-pub(super) mod objection;
-pub(super) mod peers;
+pub(super) mod facts;
+mod parity;
 pub(crate) mod rings;
 mod rollback;
 pub mod table;
@@ -12,11 +11,11 @@ pub(super) mod verdict;
 
 use std::time::Duration;
 
-use self::objection::Objection;
+use self::facts::Facts;
 pub(crate) use self::table::*;
-use super::config::side::Side;
-use super::core::MultiCore;
-use super::status::{Gate, Rollback, millis};
+use super::model::config::side::Side;
+use super::model::objection::Objection;
+use super::model::status::{Gate, Rollback, millis};
 use crate::clock::Now;
 use crate::kv::StoreKind;
 use crate::kv::beacons::Arrival;
@@ -25,13 +24,9 @@ use crate::plural::counted;
 /// Upper limit on beacon delay, however long the heartbeat timeout is.
 const MAX_BEACON_DELAY: Duration = Duration::from_secs(5);
 
-/// Minimum interval between checks of whether a rollback is safe.
-const ROLLBACK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-
-impl MultiCore {
+impl Facts<'_> {
     /// Returns all gates for a flip to the secondary store, whatever their state.
-    #[must_use]
-    pub fn gates(&self, now: Now) -> Vec<Gate> {
+    pub(crate) fn gates(&self, now: Now) -> Vec<Gate> {
         self.evaluate(GATES.iter(), now)
     }
 
@@ -69,9 +64,8 @@ impl MultiCore {
     }
 
     /// Returns whether a rollback to the original primary is safe.
-    #[must_use]
-    pub fn rollback(&self, now: Now) -> Rollback {
-        let shared = &self.shared;
+    pub(crate) fn rollback(&self, now: Now) -> Rollback {
+        let shared = self.shared;
         if shared.config.teardown || shared.retired {
             return Rollback::Impossible;
         }
@@ -87,34 +81,25 @@ impl MultiCore {
 
     /// Returns whether the secondary has all the data and no live instance has stopped writing to it. A lack of
     /// evidence about other members does not prevent a rollback, because a rollback is the remedy for a failed flip.
-    fn can_roll_back(&self, now: Now) -> bool {
+    pub(super) fn can_roll_back(&self, now: Now) -> bool {
         !self.heartbeats.any_stalled() && self.gates_of(Transition::Rollback, now).iter().all(|gate| gate.open)
     }
-
-    /// Records the last time at which rollback was safe. Checks are throttled because the age is shown in seconds.
-    pub(super) fn record_rollback_safe(&mut self, now: Now) {
-        let at = self.shared.durable.safe_at;
-        let recently_checked = at.is_some_and(|at| now.mono.saturating_duration_since(at) < ROLLBACK_CHECK_INTERVAL);
-        if self.shared.durable.primary == Side::B && !recently_checked && self.can_roll_back(now) {
-            self.shared.durable.safe_at = Some(now.mono);
-        }
-    }
 }
 
-fn mirror_gate(core: &MultiCore, _: Now) -> Option<Gate> {
-    Some(core.shared.gate(MIRROR, if core.mirrors() { Ok("on".to_owned()) } else { Err(Objection::MirrorOff) }))
+fn mirror_gate(facts: &Facts<'_>, _: Now) -> Option<Gate> {
+    Some(facts.shared.gate(MIRROR, if facts.mirrors() { Ok("on".to_owned()) } else { Err(Objection::MirrorOff) }))
 }
 
-fn observer_gate(MultiCore { shared, .. }: &MultiCore, _: Now) -> Option<Gate> {
+fn observer_gate(Facts { shared, .. }: &Facts<'_>, _: Now) -> Option<Gate> {
     shared.config.observer.then(|| shared.gate(OBSERVER, Ok("this node writes to no store (node.observer)".to_owned())))
 }
 
-fn parity_gate(core: &MultiCore, now: Now) -> Option<Gate> {
-    let MultiCore { shared, sweep, .. } = core;
-    let gate = core.parity.gate(shared, sweep, sweep.objection(shared, || core.circumstances(now), now), now);
-    let mut overruling = core.restore.parity_objection(shared).or_else(|| shared.durable.absences.objection(shared));
+fn parity_gate(facts: &Facts<'_>, now: Now) -> Option<Gate> {
+    let Facts { shared, sweep, .. } = facts;
+    let gate = facts.parity.gate(shared, sweep, sweep.objection(shared, || facts.circumstances(now), now), now);
+    let mut overruling = facts.restore.parity_objection(shared).or_else(|| shared.durable.absences.objection(shared));
     if shared.durable.primary == Side::B {
-        overruling = core.hidden_loss(overruling.as_ref().or(gate.objection.as_ref())).or(overruling);
+        overruling = facts.hidden_loss(overruling.as_ref().or(gate.objection.as_ref())).or(overruling);
     }
 
     Some(match overruling {
@@ -124,20 +109,20 @@ fn parity_gate(core: &MultiCore, now: Now) -> Option<Gate> {
 }
 
 /// Checks gossip delay. Returns `None` if the delay is not measured or there are no other members.
-fn propagation_gate(core: &MultiCore, _: Now) -> Option<Gate> {
-    let has_peers = core.uses_gossip() && core.members.as_ref().is_some_and(|members| members.len() > 1);
-    let Arrival { worst, silent, overdue } = core.arrival.filter(|_| has_peers)?;
-    let limit_ms = millis(MAX_BEACON_DELAY.min(core.shared.config.heartbeat_timeout / 4));
+fn propagation_gate(facts: &Facts<'_>, _: Now) -> Option<Gate> {
+    let has_peers = facts.uses_gossip() && facts.members.is_some_and(|members| members.len() > 1);
+    let Arrival { worst, silent, overdue } = facts.arrival.filter(|_| has_peers)?;
+    let limit_ms = millis(MAX_BEACON_DELAY.min(facts.shared.config.heartbeat_timeout / 4));
     let state = match worst.map(millis) {
         None => Err(Objection::NoBeacon),
         Some(_) if overdue => Err(Objection::BeaconsOverdue { since_ms: millis(silent) }),
         Some(worst_ms) if worst_ms >= limit_ms => Err(Objection::SlowBeacons { worst_ms, limit_ms }),
         Some(worst_ms) => Ok(format!("gossip beacons take up to {worst_ms} ms (limit {limit_ms} ms)")),
     };
-    Some(core.shared.gate(PROPAGATION, state))
+    Some(facts.shared.gate(PROPAGATION, state))
 }
 
-fn outbox_gate(MultiCore { shared, .. }: &MultiCore, now: Now) -> Gate {
+fn outbox_gate(Facts { shared, .. }: &Facts<'_>, now: Now) -> Gate {
     // Writes that are merely in flight do not close the gate.
     let outbox = &shared.durable.outbox[shared.other().index()];
     let age = outbox.oldest().map_or(Duration::ZERO, |oldest| now.mono.saturating_duration_since(oldest));
@@ -164,7 +149,7 @@ fn outbox_gate(MultiCore { shared, .. }: &MultiCore, now: Now) -> Gate {
     gate
 }
 
-fn lag_gate(MultiCore { shared, .. }: &MultiCore, now: Now) -> Gate {
+fn lag_gate(Facts { shared, .. }: &Facts<'_>, now: Now) -> Gate {
     let lag_ms = millis(shared.mirror_lag(now));
     let limit_ms = millis(shared.config.heartbeat_timeout / 4);
     let text = format!("{lag_ms} ms (limit {limit_ms} ms)");

@@ -5,30 +5,32 @@
 
 pub(super) mod durable;
 pub(super) mod known_values;
-pub(super) mod merge;
+pub(super) mod outbox;
 pub(super) mod policy;
-pub(super) mod view;
+pub(super) mod rejected_writes;
+pub(super) mod requests;
+pub(super) mod unstorable;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::durable::Durable;
+use self::outbox::{Reason, Stamp};
 use self::policy::{DefaultPolicy, Policy};
-use self::view::{Phase, View};
-use super::config::MultiConfig;
-use super::config::side::Side;
-use super::gates::objection::Objection;
-use super::message::Output;
-use super::repair::Permit;
-use super::requests::Requests;
-use super::requests::backoff::JitteredBackoff;
-use super::requests::batch::{Batch, Batches};
-use super::requests::job::Requester;
-use super::status::Gate;
-use super::status::event::MigrationEvent;
-use super::write_path::outbox::{Reason, Stamp};
-use super::write_path::queued::Deletion;
+use self::requests::Requests;
+use self::requests::backoff::JitteredBackoff;
+use self::requests::batch::{Batch, Batches};
+use self::requests::job::Requester;
+use super::model::config::MultiConfig;
+use super::model::config::side::Side;
+use super::model::event::MigrationEvent;
+use super::model::message::Output;
+use super::model::objection::Objection;
+use super::model::queued::Deletion;
+use super::model::record::Permit;
+use super::model::status::Gate;
+use super::model::view::{Phase, View};
 use crate::clock::Now;
 use crate::kv::{StoreKind, StoreName, Value};
 
@@ -37,7 +39,7 @@ pub(super) const REMOTE_FACTOR: u32 = 6;
 
 /// See the [module documentation](self).
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(crate) struct Shared {
     pub(super) config: MultiConfig,
     pub(super) durable: Durable,
     pub(super) backoff: JitteredBackoff,
@@ -130,6 +132,11 @@ impl Shared {
     /// Returns the `StoreKind` that status types use for the primary. For a custom store, this is a placeholder.
     pub(super) fn primary_kind(&self) -> StoreKind {
         self.config.kind(self.durable.primary)
+    }
+
+    /// Returns whether this node, and every other one that it knows from the record, reads `store`.
+    pub(super) fn fleet_reads(&self, store: StoreName) -> bool {
+        self.primary_name() == store && self.durable.record.known.all_read(store)
     }
 
     /// Returns the secondary's side.

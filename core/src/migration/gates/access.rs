@@ -2,73 +2,16 @@
 //!
 //! Consul omits such keys from its listings, so the backfill and the comparison cannot notice that they are missing.
 
-use std::collections::BTreeSet;
-
 use super::ACCESS;
-use super::objection::Objection;
+use super::facts::Facts;
 use crate::clock::Now;
-use crate::kv::{Listing, StoreError, Visibility};
-use crate::migration::status::MAX_LISTED_KEYS;
-use crate::migration::{Gate, MigrationFault, MigrationProblem, MultiCore, Side, TaskResult};
+use crate::migration::model::config::side::Side;
+use crate::migration::model::objection::Objection;
+use crate::migration::model::problem::{MigrationFault, MigrationProblem};
+use crate::migration::model::status::{Gate, MAX_LISTED_KEYS};
 use crate::wording::list;
 
-/// A listing of a registered prefix of values.
-#[derive(Clone, Debug)]
-pub struct PrefixListing {
-    /// The listed store.
-    pub side: Side,
-    /// The prefix.
-    pub prefix: String,
-    /// Whether every node registers the prefix, even in a fleet that has only rings.
-    pub is_built_in: bool,
-    /// The store's response.
-    pub listing: Listing,
-}
-
-/// The evidence from the listings so far.
-#[derive(Debug, Default)]
-pub(crate) struct Access {
-    /// For each side, the prefixes whose last listing was incomplete.
-    hidden: [BTreeSet<String>; 2],
-    /// The prefixes that the application registered, or under which a store has had keys.
-    used: BTreeSet<String>,
-}
-
-impl MultiCore {
-    /// Records whether a listing was complete, and reduces it to its keys. Returns other results unchanged.
-    ///
-    /// During a restore, fails if a used prefix has hidden keys, so that its values do not count as restored.
-    pub(crate) fn record_access(&mut self, result: TaskResult, now: Now) -> Result<TaskResult, StoreError> {
-        let TaskResult::Listing(PrefixListing { side, prefix, is_built_in, listing }) = result else {
-            return Ok(result);
-        };
-        if !is_built_in || !listing.keys.is_empty() || listing.visibility == Visibility::Filtered {
-            self.access.used.insert(prefix.clone());
-        }
-
-        let hidden = &mut self.access.hidden[side.index()];
-        if listing.visibility != Visibility::Complete {
-            hidden.insert(prefix.clone());
-            if self.restore.is_running() && self.access.used.contains(&prefix) {
-                let reason = "this node may not read the keys under this prefix";
-                return Err(StoreError::refused(self.shared.config.name(side), "list", prefix, reason));
-            }
-        } else if hidden.remove(&prefix) {
-            self.include_new_keys(now);
-        }
-        Ok(TaskResult::Keys(listing.keys))
-    }
-
-    /// Returns `None` unless a store hides keys. Only a used prefix of the primary keeps the gate from opening.
-    pub(super) fn access_gate(&self, _: Now) -> Option<Gate> {
-        let primary = self.shared.durable.primary;
-        let reason = self.unchecked(primary).or_else(|| self.unchecked(primary.other()))?;
-        if !self.access.hidden[primary.index()].is_disjoint(&self.access.used) {
-            return Some(self.shared.gate(ACCESS, Err(Objection::Unchecked { reason })));
-        }
-        Some(Gate { warning: Some(reason.clone()), ..self.shared.gate(ACCESS, Ok(reason)) })
-    }
-
+impl Facts<'_> {
     /// Reports each store that hides keys while the node mirrors.
     pub(crate) fn keys_hidden(&self) -> impl Iterator<Item = MigrationProblem> {
         [Side::A, Side::B].into_iter().filter(|_| self.mirrors()).filter_map(|side| {
@@ -89,4 +32,14 @@ impl MultiCore {
             )
         })
     }
+}
+
+/// Returns `None` unless a store hides keys. Only a used prefix of the primary keeps the gate from opening.
+pub(super) fn access_gate(facts: &Facts<'_>, _: Now) -> Option<Gate> {
+    let primary = facts.shared.durable.primary;
+    let reason = facts.unchecked(primary).or_else(|| facts.unchecked(primary.other()))?;
+    if !facts.access.hidden[primary.index()].is_disjoint(&facts.access.used) {
+        return Some(facts.shared.gate(ACCESS, Err(Objection::Unchecked { reason })));
+    }
+    Some(Gate { warning: Some(reason.clone()), ..facts.shared.gate(ACCESS, Ok(reason)) })
 }

@@ -6,26 +6,22 @@
 //! copying them.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::heartbeats::{Evidence, Heartbeats};
-use super::objection::Objection;
-use super::peers::{Match, Peer, PeerKind, match_instances};
+use super::facts::Facts;
 use super::{GATES, HEARTBEATS, PREFIX, Rule, Source};
 use crate::clock::Now;
 use crate::hash::digest;
 use crate::kv::StoreKind;
-use crate::migration::core::MultiCore;
+use crate::migration::machines::heartbeats::{Evidence, Heartbeats};
+use crate::migration::machines::sweep::findings::Circumstances;
+use crate::migration::model::objection::Objection;
+use crate::migration::model::peers::{Match, Peer, PeerKind, match_instances};
+use crate::migration::model::status::{Gate, summarize_names};
 use crate::migration::shared::Shared;
-use crate::migration::status::Gate;
 use crate::plural::count;
 use crate::ring::Desc;
 use crate::swim::Mirroring;
-use crate::wording::list;
-
-/// Maximum number of names listed in a blocker.
-const MAX_LISTED_NAMES: usize = 10;
 
 /// The cached result of `evaluate_evidence`. An evaluation visits every instance, which is too slow to repeat for each
 /// heartbeat.
@@ -46,19 +42,6 @@ impl EvidenceCache {
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
-}
-
-/// The state of the fleet under which the stores were compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Circumstances {
-    /// Covers the migration record and the live nodes.
-    digest: u64,
-    /// Whether there is evidence that every live instance mirrors.
-    pub(crate) all_mirror: bool,
-    /// The number of live nodes.
-    pub(crate) nodes: usize,
-    /// See [`all_report`].
-    pub(crate) all_report: bool,
 }
 
 /// Returns whether every node that may write a value would have recorded its flip. Earlier versions and other programs
@@ -86,7 +69,7 @@ impl Live<'_> {
     }
 }
 
-impl MultiCore {
+impl Facts<'_> {
     /// Returns a gate whose source is `Instances`, if it applies.
     pub(super) fn evidence_gate(&self, name: &str, now: Now) -> Option<Gate> {
         let rings = self.shared.durable.known.values().filter_map(|value| value.downcast_ref::<Desc>());
@@ -101,15 +84,15 @@ impl MultiCore {
 
     /// Returns the current circumstances.
     pub(crate) fn circumstances(&self, now: Now) -> Circumstances {
-        let shared = &self.shared;
-        let members = self.members.as_deref();
+        let shared = self.shared;
+        let members = self.members;
         let live = self.heartbeats.live(shared, now);
         let names: Vec<_> = members.unwrap_or_default().iter().map(|peer| &peer.name).collect();
         Circumstances {
             digest: digest(&(shared.durable.record.digest(), &live, &names)),
             all_mirror: self.evidence_gate(HEARTBEATS, now).is_none_or(|gate| gate.open),
             nodes: live.iter().map(|(_, instances)| instances.len()).fold(names.len().max(1), usize::max),
-            all_report: all_report(shared, &self.heartbeats, members, now),
+            all_report: all_report(shared, self.heartbeats, members, now),
         }
     }
 
@@ -122,16 +105,16 @@ impl MultiCore {
         let heartbeat = |key: &str, id: &str| {
             Some(self.shared.durable.known.get(key)?.downcast_ref::<Desc>()?.instances.get(id)?.timestamp)
         };
-        let live = self.heartbeats.live(&self.shared, now);
+        let live = self.heartbeats.live(self.shared, now);
         live.iter()
             .flat_map(|(key, instances)| instances.iter().filter_map(|(id, _)| heartbeat(key, id)))
             .fold(now.unix_secs(), i64::min)
     }
 
     fn evaluate_evidence(&self, now: Now) -> Vec<Gate> {
-        let peers = self.members.as_deref().unwrap_or_default();
+        let peers = self.members.unwrap_or_default();
         let mut live = Vec::new();
-        for (key, instances) in self.heartbeats.live(&self.shared, now) {
+        for (key, instances) in self.heartbeats.live(self.shared, now) {
             let matched = instances.iter().zip(match_instances(&instances, peers));
             live.extend(matched.map(|((id, _), member)| Live { key, id, member }));
         }
@@ -143,118 +126,102 @@ impl MultiCore {
         };
         GATES.iter().filter_map(gate).collect()
     }
-
-    pub(super) fn members_gate(&self, live: &[Live<'_>], _: Now) -> Result<String, Objection> {
-        let members = self.members.as_ref().ok_or(Objection::MembersUnknown)?.len();
-        if let Some((instances, such_as)) = select(live, |one| one.member == Match::Missing) {
-            return Err(Objection::NotMembers { instances, such_as });
-        }
-        if let Some((instances, such_as)) = select(live, |one| one.member == Match::Ambiguous) {
-            return Err(Objection::MembersAmbiguous { instances, such_as });
-        }
-        Ok(format!("every live instance is a gossip member ({})", count(members, "member")))
-    }
-
-    pub(super) fn versions_gate(&self, _: &[Live<'_>], _: Now) -> Result<String, Objection> {
-        if self.members.is_none() && !self.uses_gossip() {
-            return Ok("this node is up to date; without gossip, each node must be checked".to_owned());
-        }
-        let peers = self.members.as_ref().ok_or(Objection::MembersUnknown)?;
-        let outdated = peers.iter().filter(|peer| peer.kind == PeerKind::Outdated);
-        match summarize_names(outdated.map(|peer| &*peer.name)) {
-            Some((members, such_as)) => Err(Objection::OutdatedMembers { members, such_as }),
-            None => Ok("no member runs an outdated version of Annulus".to_owned()),
-        }
-    }
-
-    pub(super) fn heartbeats_gate(&self, live: &[Live<'_>], now: Now) -> Result<String, Objection> {
-        let shared = &self.shared;
-        let store = self.shared.other_kind();
-        let evidence = |one: &Live<'_>| self.heartbeats.evidence(shared, one.key, one.id, now);
-        if let Some((instances, such_as)) = select(live, |one| evidence(one) == Evidence::Stalled) {
-            return Err(Objection::HeartbeatsStalled { store, instances, such_as });
-        }
-        if let Some((instances, such_as)) = summarize_names(self.heartbeats.removed_in_secondary()) {
-            return Err(Objection::RemovedInSecondary { store, instances, such_as });
-        }
-        let awaited = live.iter().filter(|one| {
-            let needed = if one.kind() == Some(PeerKind::Reports(Mirroring::On)) { 1 } else { 2 };
-            matches!(evidence(one), Evidence::Advances(advances) if advances < needed)
-        });
-        if let Some((instances, such_as)) = summarize_names(awaited.map(|one| one.id)) {
-            return Err(Objection::HeartbeatsAwaited { store, instances, such_as });
-        }
-        let extras = self.heartbeats.foreign(shared, Duration::ZERO, now);
-        match summarize_names(extras.values().flatten().map(|id| &**id)) {
-            Some((instances, such_as)) => Err(Objection::ForeignHeartbeats { store, instances, such_as }),
-            // An observer has no instance of its own, so with a wrong key every check would pass on an empty ring.
-            None if shared.config.observer && live.is_empty() => {
-                Err(Objection::NoLiveInstances { store: shared.primary_kind() })
-            }
-            None if self.retains_lost => Err(Objection::PrimaryLostEntries { store: shared.primary_kind() }),
-            None => Ok(format!("every live instance writes heartbeats to {store}", store = shared.other_name())),
-        }
-    }
-
-    pub(super) fn mirroring_gate(&self, live: &[Live<'_>], _: Now) -> Result<String, Objection> {
-        self.members.as_ref().ok_or(Objection::MembersUnknown)?;
-        let store = self.shared.other_kind();
-        let is_off = |one: &Live<'_>| match one.kind() {
-            Some(PeerKind::Reports(Mirroring::Off)) => true,
-            Some(PeerKind::Reports(Mirroring::GossipOnly)) => self.shared.other_name() != StoreKind::Memberlist,
-            _ => false,
-        };
-        // A member without an instance can write values too.
-        let has_values = self.sweep.findings().is_some_and(|findings| findings.has_values);
-        let writers =
-            self.members.iter().flatten().filter(|peer| has_values && peer.kind == PeerKind::Reports(Mirroring::Off));
-        if let Some((instances, such_as)) =
-            select(live, is_off).or_else(|| summarize_names(writers.map(|peer| &*peer.name)))
-        {
-            return Err(Objection::NotMirroring { store, instances, such_as });
-        }
-        // Leave out members with an outdated Annulus version. They close the `versions` gate instead, because that is a
-        // gate for which the outdated version accepts an override.
-        match select(live, |one| matches!(one.kind(), None | Some(PeerKind::Foreign))) {
-            Some((instances, such_as)) => Err(Objection::MirroringUnknown { instances, such_as }),
-            None => Ok(format!(
-                "no live instance reports that it does not write to {store}",
-                store = self.shared.other_name()
-            )),
-        }
-    }
-
-    pub(super) fn prefix_gate(&self, _: Now) -> Option<Gate> {
-        let prefix = self.shared.config.shared_prefix.clone()?;
-        let store = self.shared.primary_kind();
-        let state = match self.unmirrored.as_ref() {
-            None => Err(Objection::PrefixNotListed { store, prefix, error: None }),
-            Some(Err(error)) => Err(Objection::PrefixNotListed { store, prefix, error: Some(error.clone()) }),
-            Some(Ok(keys)) => match summarize_names(keys.iter().map(String::as_str)) {
-                Some((keys, such_as)) => Err(Objection::UnmirroredKeys { store, keys, such_as }),
-                None if self.shared.config.observer => Ok(format!("this node compares every key under {prefix:?}")),
-                None => Ok(format!("this node mirrors every key under {prefix:?}")),
-            },
-        };
-        self.mirrors().then(|| self.shared.gate(PREFIX, state))
-    }
-
-    /// Records a listing of unmirrored keys. If the listing failed, keeps the previous successful result, so that an
-    /// outage of the primary does not block a flip to the other store.
-    pub(crate) fn record_unmirrored(&mut self, store: StoreKind, keys: Result<Vec<String>, String>) {
-        if store == self.shared.primary_kind() && (keys.is_ok() || !matches!(self.unmirrored, Some(Ok(_)))) {
-            self.unmirrored = Some(keys);
-        }
-    }
 }
 
 fn select(live: &[Live<'_>], wanted: impl Fn(&Live<'_>) -> bool) -> Option<(usize, String)> {
     summarize_names(live.iter().filter(|one| wanted(one)).map(|one| one.id))
 }
 
-/// Returns the number of distinct names and a list of the first few, or `None` if there are none.
-pub(crate) fn summarize_names<'a>(names: impl Iterator<Item = &'a str>) -> Option<(usize, String)> {
-    let names: BTreeSet<_> = names.collect();
-    let shortened = names.iter().map(|name| format!("{name:.200}"));
-    (!names.is_empty()).then(|| (names.len(), list(shortened, MAX_LISTED_NAMES)))
+pub(super) fn members_gate(facts: &Facts<'_>, live: &[Live<'_>], _: Now) -> Result<String, Objection> {
+    let members = facts.members.ok_or(Objection::MembersUnknown)?.len();
+    if let Some((instances, such_as)) = select(live, |one| one.member == Match::Missing) {
+        return Err(Objection::NotMembers { instances, such_as });
+    }
+    if let Some((instances, such_as)) = select(live, |one| one.member == Match::Ambiguous) {
+        return Err(Objection::MembersAmbiguous { instances, such_as });
+    }
+    Ok(format!("every live instance is a gossip member ({})", count(members, "member")))
+}
+
+pub(super) fn versions_gate(facts: &Facts<'_>, _: &[Live<'_>], _: Now) -> Result<String, Objection> {
+    if facts.members.is_none() && !facts.uses_gossip() {
+        return Ok("this node is up to date; without gossip, each node must be checked".to_owned());
+    }
+    let peers = facts.members.ok_or(Objection::MembersUnknown)?;
+    let outdated = peers.iter().filter(|peer| peer.kind == PeerKind::Outdated);
+    match summarize_names(outdated.map(|peer| &*peer.name)) {
+        Some((members, such_as)) => Err(Objection::OutdatedMembers { members, such_as }),
+        None => Ok("no member runs an outdated version of Annulus".to_owned()),
+    }
+}
+
+pub(super) fn heartbeats_gate(facts: &Facts<'_>, live: &[Live<'_>], now: Now) -> Result<String, Objection> {
+    let shared = facts.shared;
+    let store = facts.shared.other_kind();
+    let evidence = |one: &Live<'_>| facts.heartbeats.evidence(shared, one.key, one.id, now);
+    if let Some((instances, such_as)) = select(live, |one| evidence(one) == Evidence::Stalled) {
+        return Err(Objection::HeartbeatsStalled { store, instances, such_as });
+    }
+    if let Some((instances, such_as)) = summarize_names(facts.heartbeats.removed_in_secondary()) {
+        return Err(Objection::RemovedInSecondary { store, instances, such_as });
+    }
+    let awaited = live.iter().filter(|one| {
+        let needed = if one.kind() == Some(PeerKind::Reports(Mirroring::On)) { 1 } else { 2 };
+        matches!(evidence(one), Evidence::Advances(advances) if advances < needed)
+    });
+    if let Some((instances, such_as)) = summarize_names(awaited.map(|one| one.id)) {
+        return Err(Objection::HeartbeatsAwaited { store, instances, such_as });
+    }
+    let extras = facts.heartbeats.foreign(shared, Duration::ZERO, now);
+    match summarize_names(extras.values().flatten().map(|id| &**id)) {
+        Some((instances, such_as)) => Err(Objection::ForeignHeartbeats { store, instances, such_as }),
+        // An observer has no instance of its own, so with a wrong key every check would pass on an empty ring.
+        None if shared.config.observer && live.is_empty() => {
+            Err(Objection::NoLiveInstances { store: shared.primary_kind() })
+        }
+        None if facts.retains_lost => Err(Objection::PrimaryLostEntries { store: shared.primary_kind() }),
+        None => Ok(format!("every live instance writes heartbeats to {store}", store = shared.other_name())),
+    }
+}
+
+pub(super) fn mirroring_gate(facts: &Facts<'_>, live: &[Live<'_>], _: Now) -> Result<String, Objection> {
+    facts.members.ok_or(Objection::MembersUnknown)?;
+    let store = facts.shared.other_kind();
+    let is_off = |one: &Live<'_>| match one.kind() {
+        Some(PeerKind::Reports(Mirroring::Off)) => true,
+        Some(PeerKind::Reports(Mirroring::GossipOnly)) => facts.shared.other_name() != StoreKind::Memberlist,
+        _ => false,
+    };
+    // A member without an instance can write values too.
+    let has_values = facts.sweep.findings().is_some_and(|findings| findings.has_values);
+    let writers =
+        facts.members.into_iter().flatten().filter(|peer| has_values && peer.kind == PeerKind::Reports(Mirroring::Off));
+    if let Some((instances, such_as)) =
+        select(live, is_off).or_else(|| summarize_names(writers.map(|peer| &*peer.name)))
+    {
+        return Err(Objection::NotMirroring { store, instances, such_as });
+    }
+    // Leave out members with an outdated Annulus version. They close the `versions` gate instead, because that is a
+    // gate for which the outdated version accepts an override.
+    match select(live, |one| matches!(one.kind(), None | Some(PeerKind::Foreign))) {
+        Some((instances, such_as)) => Err(Objection::MirroringUnknown { instances, such_as }),
+        None => {
+            Ok(format!("no live instance reports that it does not write to {store}", store = facts.shared.other_name()))
+        }
+    }
+}
+
+pub(super) fn prefix_gate(facts: &Facts<'_>, _: Now) -> Option<Gate> {
+    let prefix = facts.shared.config.shared_prefix.clone()?;
+    let store = facts.shared.primary_kind();
+    let state = match facts.unmirrored {
+        None => Err(Objection::PrefixNotListed { store, prefix, error: None }),
+        Some(Err(error)) => Err(Objection::PrefixNotListed { store, prefix, error: Some(error.clone()) }),
+        Some(Ok(keys)) => match summarize_names(keys.iter().map(String::as_str)) {
+            Some((keys, such_as)) => Err(Objection::UnmirroredKeys { store, keys, such_as }),
+            None if facts.shared.config.observer => Ok(format!("this node compares every key under {prefix:?}")),
+            None => Ok(format!("this node mirrors every key under {prefix:?}")),
+        },
+    };
+    facts.mirrors().then(|| facts.shared.gate(PREFIX, state))
 }

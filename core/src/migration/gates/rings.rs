@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use super::evidence::summarize_names;
 use super::{GATES, Rule, Source};
 use crate::clock::Now;
-use crate::migration::{Match, Objection, Peer, match_instances, millis};
+use crate::migration::model::objection::Objection;
+use crate::migration::model::peers::{Match, Peer, match_instances};
+use crate::migration::model::status::{millis, summarize_names};
 use crate::ring::Snapshot;
 use crate::swim::Member;
 

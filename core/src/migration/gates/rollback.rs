@@ -3,12 +3,12 @@
 //! A rollback is the remedy for a new store that has failed, so it never waits for evidence that needs that store. It
 //! waits only while the old store is known to lack data.
 
-use super::objection::Objection;
+use super::facts::Facts;
 use super::table::{ACCESS, MEMBERS, PRIMARY, PROPAGATION, Transition, require_parity_waits};
 use crate::clock::Now;
 use crate::kv::StoreKind;
-use crate::migration::core::MultiCore;
-use crate::migration::status::Gate;
+use crate::migration::model::objection::Objection;
+use crate::migration::model::status::Gate;
 
 /// Returns those of a flipped node's gates that block a guided rollback.
 pub fn rollback_blockers(gates: &[Gate]) -> impl Iterator<Item = &Gate> {
@@ -48,7 +48,7 @@ fn shows_missing_data(objection: &Objection, new_store_fails: bool) -> bool {
     }
 }
 
-impl MultiCore {
+impl Facts<'_> {
     /// Returns whether a gate blocks a rollback by the runtime file, with `require_parity`.
     pub(super) fn blocks_file_rollback(&self, gate: &Gate, now: Now) -> bool {
         let leaves_gossip = self.shared.primary_name() == StoreKind::Memberlist;
@@ -81,6 +81,6 @@ impl MultiCore {
                 self.shared.other_name()
             ),
         };
-        self.sweep.missing_values(&self.shared).or_else(|| is_unchecked.then(fell_behind))
+        self.sweep.missing_values(self.shared).or_else(|| is_unchecked.then(fell_behind))
     }
 }

@@ -2,12 +2,14 @@
 
 use self::Source::{Coordinator, Fleet, Inspect, Instances, Leader, Ring, Stores, Writes};
 use self::Transition::{Abort, Backfill, Finish, Flip, Mirror, RequireParity, Rollback, Seal, Soak};
-use super::evidence::Live;
-use super::objection::Objection;
+use super::access;
+use super::evidence::{self, Live};
+use super::facts::Facts;
 use super::rings::{RingGates, RingObservation};
 pub use super::rollback::rollback_blockers;
 use crate::clock::Now;
-use crate::migration::{Gate, MultiCore};
+use crate::migration::model::objection::Objection;
+use crate::migration::model::status::Gate;
 
 /// A step that gates can block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
@@ -30,18 +32,18 @@ pub(crate) enum Transition {
 const FORWARD: &[Transition] = &[Mirror, Backfill, Flip, Seal, Finish];
 const EVERY_STEP: &[Transition] = &[Mirror, Backfill, Flip, Soak, Seal, Finish, Rollback, Abort];
 
-type InstanceCheck = fn(&MultiCore, &[Live<'_>], Now) -> Result<String, Objection>;
+type InstanceCheck = fn(&Facts<'_>, &[Live<'_>], Now) -> Result<String, Objection>;
 
 /// The component that evaluates a gate. Some variants hold the function that does so.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Source {
     /// The multi store evaluates the gate. The function returns `None` if the gate does not apply to this node.
-    Stores(fn(&MultiCore, Now) -> Option<Gate>),
+    Stores(fn(&Facts<'_>, Now) -> Option<Gate>),
     /// The multi store evaluates the gate, which concerns this node's writes. Observers do not write, so they omit it.
-    Writes(fn(&MultiCore, Now) -> Gate),
+    Writes(fn(&Facts<'_>, Now) -> Gate),
     /// The multi store checks the live instances. The first function returns whether the gate applies to this node.
     /// The second evaluates the gate, and its result is cached because it may visit every instance.
-    Instances(fn(&MultiCore) -> bool, InstanceCheck),
+    Instances(fn(&Facts<'_>) -> bool, InstanceCheck),
     /// The code that combines the reports of all nodes evaluates the gate.
     Fleet,
     /// A node with `migration.enabled` evaluates the gate once for each of its rings.
@@ -84,12 +86,12 @@ macro_rules! gates {
 gates! {
     MIRROR = "mirror", Stores(super::mirror_gate), &[Backfill, Flip, RequireParity, Soak, Rollback],
         "Both stores are written", "Turn mirroring on";
-    KEYS = "keys", Stores(|core, _| core.shared.keys_gate()), &[Mirror, Backfill, Flip, RequireParity, Soak, Rollback],
+    KEYS = "keys", Stores(|facts, _| Some(facts.shared.gate(KEYS, Err(facts.shared.keys_objection()?)))), &[Mirror, Backfill, Flip, RequireParity, Soak, Rollback],
         "The secondary accepts the name of every key", "Delete or rename the keys";
-    SIZE = "size", Stores(|core, _| core.sizes.gate(&core.shared)),
+    SIZE = "size", Stores(|facts, _| facts.sizes.gate(SIZE, facts.shared)),
         &[Mirror, Backfill, Flip, RequireParity, Soak, Rollback], "Every value fits in the secondary",
         "Shrink or delete the values";
-    BACKFILL = "backfill", Writes(|core, _| core.backfill.gate(&core.shared)),
+    BACKFILL = "backfill", Writes(|facts, _| facts.shared.gate(BACKFILL, facts.backfill.gate(facts.shared))),
         &[Backfill, Flip, RequireParity, Soak, Rollback], "Every key has been copied and verified",
         "Wait, or fix the reported error";
     OUTBOX = "outbox", Writes(super::outbox_gate), &[Backfill, Flip, RequireParity, Soak, Rollback],
@@ -100,29 +102,29 @@ gates! {
         "Both stores hold the same instances and values, and no key would change owners",
         "Wait for the comparison or the repair, or run `annulus migrate resolve`";
     // An old store that rejects writes is a reason to flip.
-    PRIMARY = "primary", Writes(|core, now| core.shared.gate(PRIMARY, core.shared.primary_gate(now))), &[Soak],
+    PRIMARY = "primary", Writes(|facts, now| facts.shared.gate(PRIMARY, facts.shared.primary_gate(now))), &[Soak],
         "The primary accepts this node's writes", "Check the store and its permissions";
     OBSERVER = "observer", Stores(super::observer_gate), &[],
         "The node is an observer. Other nodes do not have this gate", "None needed";
-    MEMBERS = "members", Instances(MultiCore::uses_gossip, MultiCore::members_gate),
+    MEMBERS = "members", Instances(|facts| facts.uses_gossip(), evidence::members_gate),
         &[Mirror, Backfill, Flip, RequireParity, Soak, Seal], "Every live instance matches its own gossip member",
         "Check `join_members`, the firewall and the label";
     // Outdated members flip without waiting, so `require_parity` would split the fleet if it waited for them.
-    VERSIONS = "versions", Instances(|_| true, MultiCore::versions_gate), &[Mirror, Backfill, Flip, Seal],
+    VERSIONS = "versions", Instances(|_| true, evidence::versions_gate), &[Mirror, Backfill, Flip, Seal],
         "All nodes run the same minor version, and no member runs a release whose flip can bring back removed data",
         "Finish the upgrade";
     // A node discards the evidence for the next three gates when it flips, so they cannot block the soak.
-    HEARTBEATS = "heartbeats", Instances(MultiCore::mirrors, MultiCore::heartbeats_gate), &[Flip, RequireParity],
+    HEARTBEATS = "heartbeats", Instances(|facts| facts.mirrors(), evidence::heartbeats_gate), &[Flip, RequireParity],
         "Every live instance's heartbeats advance in the secondary, and no instance writes only there",
         "Check that the named instances mirror";
-    MIRRORING = "mirroring", Instances(|core| core.mirrors() && core.uses_gossip(), MultiCore::mirroring_gate),
+    MIRRORING = "mirroring", Instances(|facts| facts.mirrors() && facts.uses_gossip(), evidence::mirroring_gate),
         &[Flip, RequireParity],
         "Every live instance's member reports that it mirrors. If there are values, no other member reports that it \
         does not", "Check the named members' runtime files";
-    PREFIX = "prefix", Stores(MultiCore::prefix_gate), &[Flip],
+    PREFIX = "prefix", Stores(evidence::prefix_gate), &[Flip],
         "The node has a ring or codec for every key under `kv.prefix` in the primary",
         "Check that the keys are unused or mirrored by their writers, then override the gate";
-    ACCESS = "access", Stores(MultiCore::access_gate), &[Flip, RequireParity],
+    ACCESS = "access", Stores(access::access_gate), &[Flip, RequireParity],
         "The node may read every registered prefix in the primary. An unused `annulus/kv/` only gives a warning",
         "[Extend the ACL token](stores.md#hidden-keys), then run `annulus migrate parity`";
     PROPAGATION = "propagation", Stores(super::propagation_gate), &[Mirror, Backfill, Flip, RequireParity, Soak, Seal],

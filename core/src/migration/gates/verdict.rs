@@ -5,10 +5,9 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::evidence::summarize_names;
-use super::objection::Objection;
 use super::{HEARTBEATS, MIRROR, OTHERS, VERSIONS, blocks_flip, is_mandatory};
-use crate::migration::status::{Gate, GateState};
+use crate::migration::model::objection::Objection;
+use crate::migration::model::status::{Gate, GateState, summarize_names};
 
 /// Whether a fleet can flip safely.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

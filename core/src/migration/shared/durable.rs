@@ -3,16 +3,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::outbox::Outbox;
 use crate::clock::Now;
 use crate::kv::Value;
-use crate::migration::config::side::Side;
-use crate::migration::config::{MultiConfig, RuntimeMulti};
-use crate::migration::message::OpId;
-use crate::migration::removals::{Absences, Corrections};
-use crate::migration::repair::RecordState;
-use crate::migration::restore::coverage::Coverage;
-use crate::migration::write_path::outbox::Outbox;
-use crate::migration::write_path::queued::{Deletion, Queued};
+use crate::migration::model::absence::Absences;
+use crate::migration::model::config::side::Side;
+use crate::migration::model::config::{MultiConfig, RuntimeMulti};
+use crate::migration::model::corrections::Corrections;
+use crate::migration::model::coverage::Coverage;
+use crate::migration::model::message::OpId;
+use crate::migration::model::queued::{Deletion, Queued};
+use crate::migration::model::record_state::RecordState;
 use crate::shared_map::SharedMap;
 
 /// The state of a [`crate::migration::MultiCore`] that survives an actor restart. It includes the migration phase, the

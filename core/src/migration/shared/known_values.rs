@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use super::merge::{PRUNE_INTERVAL, without_expired_tombstones};
+use super::outbox::Reason;
 use super::{Shared, Signal};
 use crate::clock::Now;
 use crate::kv::Value;
-use crate::migration::config::side::Side;
-use crate::migration::values::is_membership;
-use crate::migration::write_path::outbox::Reason;
+use crate::migration::model::config::side::Side;
+use crate::migration::model::merge::{PRUNE_INTERVAL, without_expired_tombstones};
+use crate::migration::model::values::is_membership;
 use crate::ring::merge::future_timestamps;
 
 impl Shared {

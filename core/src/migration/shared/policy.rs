@@ -7,7 +7,7 @@ use std::fmt;
 
 use crate::clock::Now;
 use crate::kv::Value;
-use crate::migration::parity::missing::{Missing, missing};
+use crate::migration::model::missing::{Missing, missing};
 
 /// See the [module documentation](self).
 pub(crate) trait Policy: fmt::Debug + Send + Sync {

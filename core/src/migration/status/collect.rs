@@ -1,9 +1,9 @@
 //! Assembles the migration status from the state machines.
 
-use super::{Gate, MigrationStatus, ParitySummary, millis};
 use crate::clock::Now;
-use crate::migration::core::MultiCore;
 use crate::migration::gates::OBSERVER;
+use crate::migration::gates::facts::Facts;
+use crate::migration::model::status::{Gate, MigrationStatus, ParitySummary, millis};
 
 impl Gate {
     /// Returns whether this is the gate that only an observer (`node.observer`) reports.
@@ -13,12 +13,11 @@ impl Gate {
     }
 }
 
-impl MultiCore {
+impl Facts<'_> {
     /// Returns the current status.
-    #[must_use]
-    pub fn status(&self, now: Now) -> MigrationStatus {
-        let view = self.view();
-        let shared = &self.shared;
+    pub(crate) fn status(&self, now: Now) -> MigrationStatus {
+        let view = self.shared.view();
+        let shared = self.shared;
         let durable = &shared.durable;
         let totals = &shared.durable.totals;
         MigrationStatus {
@@ -27,7 +26,7 @@ impl MultiCore {
             secondary: shared.other_kind(),
             mirror_enabled: view.mirror_enabled,
             generation: view.generation,
-            outbox_len: self.outbox_len(),
+            outbox_len: durable.outbox_len(),
             oldest_outbox_age_ms: durable.oldest_write(now).map_or(0, millis),
             mirror_lag_ms: millis(shared.mirror_lag(now)),
             backfill: self.backfill.status(),
@@ -54,11 +53,5 @@ impl MultiCore {
             }),
             parity_error: self.parity.error.clone().or_else(|| self.sweep.error()),
         }
-    }
-
-    /// Returns the number of keys with writes queued for a store.
-    #[must_use]
-    pub fn outbox_len(&self) -> usize {
-        self.shared.durable.outbox_len()
     }
 }

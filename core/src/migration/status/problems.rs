@@ -1,51 +1,18 @@
 //! Migration problems for the node's problem list.
 
-use super::{MAX_LISTED_KEYS, Rollback};
 use crate::clock::Now;
-use crate::migration::config::side::Side;
-use crate::migration::core::MultiCore;
-use crate::migration::gates::evidence::summarize_names;
-use crate::migration::sweep::findings::Finding;
+use crate::migration::gates::facts::Facts;
+use crate::migration::machines::sweep::findings::Finding;
+use crate::migration::model::config::side::Side;
+use crate::migration::model::problem::{MigrationFault, MigrationProblem};
+use crate::migration::model::status::{MAX_LISTED_KEYS, Rollback, summarize_names};
 use crate::plural::counted;
 use crate::wording::list;
 
-/// The kinds of problem that a migration can have. Each has a problem code of the same name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MigrationFault {
-    /// Other instances use this node's secondary store as their primary.
-    FleetOnOtherStore,
-    /// A node that had flipped has vanished, which keeps repair off.
-    FlippedNodeMissing,
-    /// Instances write to the secondary store but are not in the primary.
-    ForeignInstances,
-    /// A store's access rules hide keys from this node.
-    KeysHidden,
-    /// Writes to the secondary store are late.
-    MirrorBehind,
-    /// The secondary store has keys that the primary lacks.
-    OnlyInOtherStore,
-    /// The store from which gossip must be restored is unreachable.
-    RestoreWaits,
-    /// Application values differ between the stores, and the operator must decide.
-    ValuesDiffer,
-}
-
-/// A current problem with the migration.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MigrationProblem {
-    /// The kind of problem, which selects its problem code.
-    pub code: MigrationFault,
-    /// The affected ring key or store.
-    pub subject: String,
-    /// A message with the problem, its impact and the remedy.
-    pub text: String,
-}
-
-impl MultiCore {
+impl Facts<'_> {
     /// Returns the current problems, if any.
-    #[must_use]
-    pub fn problems(&self, now: Now) -> Vec<MigrationProblem> {
-        let of_rings = self.store_mismatch.problems(&self.shared, now).map(|(key, text)| MigrationProblem {
+    pub(crate) fn problems(&self, now: Now) -> Vec<MigrationProblem> {
+        let of_rings = self.store_mismatch.problems(self.shared, now).map(|(key, text)| MigrationProblem {
             code: MigrationFault::FleetOnOtherStore,
             subject: key.to_string(),
             text,
@@ -86,7 +53,7 @@ impl MultiCore {
     fn values_differ(&self) -> Option<MigrationProblem> {
         let text = self
             .sweep
-            .undecided(&self.shared)
+            .undecided(self.shared)
             .filter(|_| !self.restore.is_running())?
             .describe(self.shared.config.names());
         Some(MigrationProblem {
@@ -110,7 +77,7 @@ impl MultiCore {
     }
 
     fn only_in_other_store(&self) -> Option<MigrationProblem> {
-        let shared = &self.shared;
+        let shared = self.shared;
         let keys = if shared.durable.mirror {
             self.sweep.findings().into_iter().flat_map(|findings| findings.select(Finding::is_extra_key)).collect()
         } else {
@@ -133,7 +100,7 @@ impl MultiCore {
 
     /// Reports that local writes are not reaching the secondary, which makes a flip or rollback to it unsafe.
     fn mirror_behind(&self, now: Now) -> Option<MigrationProblem> {
-        let shared = &self.shared;
+        let shared = self.shared;
         let other = self.shared.other_name();
         if !shared.durable.mirror {
             return None;
@@ -150,7 +117,7 @@ impl MultiCore {
                 waits.as_secs()
             )
         });
-        let unstorable = shared.keys_gate().map(|gate| gate.reason);
+        let unstorable = shared.keys_objection().map(|objection| objection.describe(shared.config.names()));
         let too_large = self.sizes.too_large_for(shared).map(|objection| objection.describe(shared.config.names()));
         let lacks: Vec<_> = [waiting, too_large, unstorable].into_iter().flatten().collect();
         if lacks.is_empty() {

@@ -8,7 +8,7 @@ use super::stores::Stores;
 use super::world::{mirror, secs};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
-use crate::migration::parity::missing::missing;
+use crate::migration::model::missing::missing;
 use crate::ring::Desc;
 
 fn live(name: &str, stamp: u64) -> Value {

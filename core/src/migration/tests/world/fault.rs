@@ -2,7 +2,7 @@
 
 use crate::clock::Now;
 use crate::kv::Value;
-use crate::migration::parity::missing::{Missing, missing};
+use crate::migration::model::missing::{Missing, missing};
 use crate::migration::shared::policy::Policy;
 
 /// A bug to reintroduce. It is passed to the core as its policy.

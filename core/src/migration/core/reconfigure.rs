@@ -1,0 +1,175 @@
+//! Applies changes of the primary store, the mirror setting and the key prefixes.
+
+use super::MultiCore;
+use crate::clock::Now;
+use crate::migration::machines::flip::Swap;
+use crate::migration::machines::write_path::unconfirmed;
+use crate::migration::model::config::RuntimeMulti;
+use crate::migration::model::config::side::Side;
+use crate::migration::model::event::MigrationEvent;
+use crate::migration::shared::requests::job::Requester;
+use crate::shared_map::SharedMap;
+
+impl MultiCore {
+    /// Applies a runtime configuration. `is_held` means that the fleet is known to be waiting for the same flip.
+    pub(super) fn runtime(&mut self, now: Now, runtime: RuntimeMulti, is_held: bool) {
+        let config = &self.shared.config;
+        let (a, b) = (config.primary, config.secondary);
+        let wanted = match runtime.primary.map(|kind| config.names().of(kind)) {
+            None => None,
+            Some(name) if name == a => Some(Side::A),
+            Some(name) if name == b => Some(Side::B),
+            Some(name) => {
+                let reason = format!("primary store {name} is neither {a} nor {b}: nothing was changed");
+                return self.shared.event(MigrationEvent::RuntimeRefused { reason });
+            }
+        };
+        if let Some(on) = runtime.mirror_enabled.filter(|on| *on != self.shared.durable.mirror) {
+            self.switch_mirror(on, now);
+        }
+        let first = std::mem::take(&mut self.shared.durable.waiting);
+        if let Some(side) = wanted {
+            let was_pending = self.shared.durable.pending.is_some();
+            self.flip.request(&mut self.shared, side, now);
+            if !was_pending && self.flip.waits_for_gates(&self.shared) {
+                self.sweep.confirm(&self.shared, now);
+            }
+            // A node that has not read or written yet has nothing to compare or carry over, so it flips at once.
+            if first
+                && !is_held
+                && self.shared.durable.known.is_empty()
+                && let Some(swap) = self.flip.swap(&mut self.shared, now)
+            {
+                self.swap(now, swap, false);
+            }
+        }
+        if first {
+            self.restore.check_at_startup(&mut self.shared, now);
+            self.after_crash.check_at_startup(&mut self.shared, now);
+        }
+        self.shared.publish();
+        if first && !self.shared.holds_ops() {
+            self.shared.send_requests(now, |requester| requester == Requester::AfterCrash);
+            self.ops.release(&mut self.shared, now);
+        }
+    }
+
+    fn switch_mirror(&mut self, on: bool, now: Now) {
+        let shared = &mut self.shared;
+        shared.durable.mirror = on;
+        shared.durable.record.old_store_fell_behind = on && shared.durable.primary == Side::B;
+        self.repair.restart(shared, now);
+        self.restart_comparisons(false, now);
+        let shared = &mut self.shared;
+        self.store_mismatch.restart(shared);
+        self.heartbeats.restart(shared);
+
+        self.unmirrored = None;
+        self.evidence.clear();
+        if on {
+            self.after_crash.cancel(shared);
+            shared.event(MigrationEvent::MirrorEnabled);
+            self.sizes.forget_learned_limits();
+            self.backfill.start(shared, now);
+        } else {
+            self.restore.cancel(shared);
+            self.backfill.cancel(shared);
+            shared.event(MigrationEvent::MirrorDisabled);
+        }
+    }
+
+    /// Replaces the key prefixes. If any were added, restarts the backfill, comparison and size check.
+    pub(super) fn prefixes(&mut self, now: Now, prefixes: Vec<String>) {
+        let shared = &mut self.shared;
+        let came = prefixes.iter().any(|prefix| !shared.config.prefixes.contains(prefix));
+        shared.config.prefixes = prefixes;
+        if came {
+            self.include_new_keys(now);
+        }
+    }
+
+    /// Restarts the backfill, comparison and size check, because their listings lacked keys.
+    pub(super) fn include_new_keys(&mut self, now: Now) {
+        let shared = &mut self.shared;
+        self.sizes.restart(shared);
+        if shared.durable.mirror {
+            self.backfill.start(shared, now);
+            self.sweep.confirm(shared, now);
+        }
+    }
+
+    /// Discards the results of all comparisons. Requests for a thorough one start again.
+    fn restart_comparisons(&mut self, has_flipped: bool, now: Now) {
+        self.sweep.restart(&mut self.shared, has_flipped, now);
+        for id in self.parity.restart(&mut self.shared) {
+            self.sweep.request(&mut self.shared, id);
+        }
+    }
+
+    /// Starts or advances a pending flip.
+    pub(super) fn step_flip(&mut self, now: Now) {
+        // Delay the carry-over while a removal is being confirmed, or it could copy the removed entry to the new
+        // primary.
+        if self.shared.carry_over_to.is_none() && self.removals.delays_flip() {
+            return;
+        }
+        let closed = if self.flip.waits_for_gates(&self.shared) { self.facts().closed_gates(now) } else { Vec::new() };
+        if let Some(swap) = self.flip.step(&mut self.shared, closed, now) {
+            self.swap(now, swap, true);
+        }
+    }
+
+    /// Makes the secondary the primary. Publishes the new view first, because all later operations and tasks must run
+    /// under that view. `has_served` is `false` if the node only learns at startup which store is primary.
+    fn swap(&mut self, now: Now, swap: Swap, has_served: bool) {
+        let shared = &mut self.shared;
+        let from = shared.primary_name();
+        let durable = &mut shared.durable;
+        durable.primary = swap.to;
+        durable.generation += 1;
+        durable.record.old_store_fell_behind = false;
+        durable.totals.flips += 1;
+        durable.totals.last_flip_took = Some(swap.took);
+        durable.safe_at = Some(now.mono);
+        if shared.config.observer {
+            // An observer carries nothing over, so the known values may hold data that the new primary lacks.
+            durable.known = SharedMap::default();
+        }
+        // Drop entries with future timestamps: they were not carried over, and nodes that start later never see them.
+        let known = durable.known.iter();
+        let stripped: Vec<_> = known
+            .filter_map(|(key, value)| {
+                Some((key.clone(), crate::ring::merge::future_timestamps::stripped(value, now)?))
+            })
+            .collect();
+        for (key, value) in stripped {
+            durable.known.insert(key, value);
+        }
+        let generation = durable.generation;
+        self.restore.cancel(shared);
+        self.after_crash.cancel(shared);
+        shared.publish();
+        shared.event(MigrationEvent::Flipped { from, to: shared.primary_name(), took: swap.took, generation });
+        unconfirmed::flipped(shared, now);
+        self.ops.flipped(shared, now);
+        self.removals.flipped(shared);
+        if has_served {
+            self.repair.stop(shared, now);
+        }
+        shared.flip_unrecorded = true;
+        self.repair.restart(shared, now);
+        // Earlier results are for the old primary and secondary, so discard them.
+        self.sizes.restart(shared);
+        self.store_mismatch.restart(shared);
+        self.heartbeats.restart(shared);
+        self.unmirrored = None;
+        self.evidence.clear();
+        if shared.durable.mirror {
+            self.backfill.start_after_flip(shared, now);
+        } else {
+            self.backfill.cancel(shared);
+        }
+        self.restart_comparisons(has_served, now);
+        self.dispatch_signals(now);
+    }
+}

@@ -1,0 +1,390 @@
+//! Compares every key in both stores, except for the instances of rings, and requests repairs.
+//!
+//! A sweep keeps only the values that differ, and only while it reads them again. A difference counts if it lasts as
+//! long as a mirrored write may take.
+//!
+//! Equal stores stay equal while every node mirrors. A result therefore holds until the *circumstances* change: a node
+//! starts, stops, flips or begins to mirror, or a store is restored or repaired. The `parity` gate is then unknown
+//! until the next sweep ends. Sweeps also repeat, for changes that leave no such sign.
+//!
+//! One restart or flip changes the circumstances several times. A sweep of many keys is therefore postponed until they
+//! have settled, unless a caller or a flip waits for it. The gate stays unknown meanwhile.
+//!
+//! An outage pauses a sweep. Every sweep ends with a visit to the migration record. If the store lost data during the
+//! outage, that visit changes the circumstances, so the sweep's result is outdated.
+
+pub(crate) mod findings;
+mod run;
+
+use std::time::{Duration, Instant};
+
+use self::findings::{Circumstances, Finding, Findings};
+use self::run::Run;
+use super::repair::{Repair, Request};
+use crate::clock::Now;
+use crate::kv::StoreError;
+use crate::migration::model::config::side::Side;
+use crate::migration::model::message::{Output, TaskResult};
+use crate::migration::model::objection::Objection;
+use crate::migration::model::progress::Progress;
+use crate::migration::model::status::{millis, summarize_names};
+use crate::migration::shared::requests::job::{Requester, SweepJob};
+use crate::migration::shared::{REMOTE_FACTOR, Shared};
+
+/// The pause between repeated sweeps for each key and node, which limits a fleet to 100 keys a second in each store.
+const PAUSE_PER_READ: Duration = Duration::from_millis(10);
+/// The fixed cost of a sweep, which lists the keys and reads the migration record. It is expressed as the number of
+/// keys that bulk reads would fetch with as many requests.
+const OVERHEAD_IN_KEYS: usize = 500;
+/// The number of consecutive failed reads that the `parity` gate reports as an outage.
+const FAILURES_OF_AN_OUTAGE: u32 = 3;
+/// The number of consecutive failures after which a requested comparison returns the error.
+const MAX_FAILURES: u32 = 5;
+/// The interval at which the circumstances are checked, and the delay of a sweep after they changed. The delay lets
+/// gossip deliver the change.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+/// The number of keys, summed over all nodes, below which sweeps are too cheap to postpone.
+const MIN_POSTPONED_READS: usize = 100;
+/// The longest that a sweep is postponed. A canary must show progress within a minute.
+const MAX_POSTPONEMENT: Duration = Duration::from_secs(30);
+
+/// See the [module documentation](self).
+#[derive(Debug, Default)]
+pub(crate) struct Sweep {
+    current: Option<Current>,
+    last: Option<Last>,
+    /// The number of sweeps started.
+    started: u64,
+    due: Option<Instant>,
+    /// The time at which the next sweep was first found due. Its postponement is measured from this time.
+    postponed_since: Option<Instant>,
+    /// The time at which `begin` last received the fleet's state (`Circumstances`). That state is slow to compute, so
+    /// it is polled only once per `SETTLE_TIME` while no sweep is due.
+    checked_at: Option<Instant>,
+    /// The IDs of pending requests for a thorough comparison. The next sweep provides their result.
+    requested: Vec<u64>,
+    /// The sequence number of a sweep that must end or fail before the `parity` gate can open.
+    awaited: Option<u64>,
+    /// The store whose error failed or paused the latest sweep, and the text of that error.
+    error: Option<(Side, String)>,
+    /// Whether the node flipped with mirroring off, and the old store may hold values that the new one lacks.
+    follows_flip: bool,
+}
+
+#[derive(Debug)]
+struct Current {
+    run: Run,
+    circumstances: Circumstances,
+    stops: u64,
+    /// The number of data losses that were recorded when the sweep began. If a store loses data again, the keys read
+    /// so far no longer show that the stores are equal.
+    losses: u64,
+    requested: Vec<u64>,
+    /// Whether all keys have been read. The node then reads the migration record, to check whether the circumstances
+    /// changed during the sweep.
+    is_read: bool,
+}
+
+#[derive(Debug)]
+struct Last {
+    findings: Findings,
+    circumstances: Circumstances,
+    ended: Instant,
+}
+
+impl Sweep {
+    /// Discards all results after a flip, or a change of the mirror setting. Requests stay queued.
+    pub(crate) fn restart(&mut self, shared: &mut Shared, has_flipped: bool, now: Now) {
+        shared.requests.cancel_all(Requester::Sweep);
+        let mut requested = std::mem::take(&mut self.requested);
+        requested.extend(self.current.take().into_iter().flat_map(|current| current.requested));
+        let due = (shared.durable.mirror || has_flipped).then(|| now.mono + shared.config.parity_period);
+        let follows_flip = has_flipped && !shared.durable.mirror;
+        // A node that starts after the flip needs a sweep to learn whether the old store lacks data.
+        let awaited = (shared.durable.primary == Side::B && !has_flipped).then_some(self.started + 1);
+        *self = Self { started: self.started, requested, due, awaited, follows_flip, ..Self::default() };
+    }
+
+    /// Queues a request for a thorough comparison. It replaces a sweep that no request waits for.
+    pub(crate) fn request(&mut self, shared: &mut Shared, id: u64) {
+        self.requested.push(id);
+        if self.current.take_if(|current| current.requested.is_empty()).is_some() {
+            shared.requests.cancel_all(Requester::Sweep);
+        }
+    }
+
+    /// Starts the next sweep as soon as possible.
+    pub(crate) fn hurry(&mut self, shared: &Shared, now: Now) {
+        self.sweep_by(shared, now.mono);
+    }
+
+    /// Like [`Self::hurry`], and keeps the gate unknown until that sweep is over.
+    pub(crate) fn confirm(&mut self, shared: &Shared, now: Now) {
+        self.awaited = Some(self.started + 1);
+        self.hurry(shared, now);
+    }
+
+    fn sweep_by(&mut self, shared: &Shared, at: Instant) {
+        if shared.durable.mirror || self.follows_flip {
+            self.due = Some(self.due.map_or(at, |due| due.min(at)));
+        }
+    }
+
+    /// Returns the result of the last complete sweep.
+    pub(crate) fn findings(&self) -> Option<&Findings> {
+        self.last.as_ref().map(|last| &last.findings)
+    }
+
+    /// Returns the error of the last sweep, if it failed.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.error.as_ref().map(|(_, error)| error.clone())
+    }
+
+    pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        self.due.filter(|due| self.current.is_none() && *due > now)
+    }
+
+    pub(crate) fn progress(&self, shared: &Shared) -> Option<Progress> {
+        self.current.as_ref().map(|current| current.run.progress(shared))
+    }
+
+    /// Returns whether a caller waits for the next sweep.
+    pub(crate) const fn is_requested(&self) -> bool {
+        !self.requested.is_empty()
+    }
+
+    fn is_due(&self, now: Now) -> bool {
+        self.is_requested() || self.due.is_some_and(|due| due <= now.mono)
+    }
+
+    /// Returns whether [`Self::begin`] should be called. Evaluating the circumstances is too slow for every input.
+    pub(crate) fn wants_circumstances(&self, shared: &Shared, now: Now) -> bool {
+        let has_waited = self.checked_at.is_none_or(|at| at + SETTLE_TIME <= now.mono);
+        self.current.is_none() && (self.is_due(now) || (shared.durable.mirror && self.error.is_none() && has_waited))
+    }
+
+    /// Starts a sweep that is due, or schedules one if the circumstances have changed. `keys` is the expected number
+    /// of keys.
+    pub(crate) fn begin(
+        &mut self,
+        shared: &mut Shared,
+        circumstances: Circumstances,
+        heard_since: i64,
+        keys: usize,
+        now: Now,
+    ) {
+        self.checked_at = Some(now.mono);
+        if !self.is_due(now) {
+            if self.last.as_ref().is_some_and(|last| last.circumstances != circumstances) {
+                self.sweep_by(shared, now.mono + SETTLE_TIME + pause(circumstances.nodes));
+            }
+            return;
+        }
+
+        let start_at = *self.postponed_since.get_or_insert(now.mono) + self.postponement(shared, circumstances, keys);
+        if now.mono < start_at {
+            self.due = Some(start_at.min(now.mono + SETTLE_TIME));
+            return;
+        }
+
+        self.started += 1;
+        self.due = None;
+        self.postponed_since = None;
+        self.current = Some(Current {
+            run: Run::start(shared, circumstances.all_report, heard_since, self.findings()),
+            circumstances,
+            stops: shared.durable.record.stops(),
+            losses: shared.durable.record.losses,
+            requested: std::mem::take(&mut self.requested),
+            is_read: false,
+        });
+    }
+
+    /// Returns how long a due sweep waits for the circumstances to settle. The fewer reads it costs, the shorter.
+    fn postponement(&self, shared: &Shared, circumstances: Circumstances, keys: usize) -> Duration {
+        let is_routine = self.last.as_ref().is_some_and(|last| last.circumstances == circumstances);
+        let reads = keys.saturating_mul(circumstances.nodes);
+        if reads < MIN_POSTPONED_READS || is_routine || self.is_requested() || self.awaited.is_some() {
+            return Duration::ZERO;
+        }
+
+        // A node learns of the others' reports within one period, but their heartbeats can take longer.
+        let limit = if circumstances.all_mirror { shared.config.parity_period } else { MAX_POSTPONEMENT };
+        limit.min(pause(reads))
+    }
+
+    /// Requests the final visit once all keys have been read.
+    pub(crate) fn step(&mut self, shared: &mut Shared, repair: &mut Repair, now: Now) {
+        let Some(current) = self.current.as_mut().filter(|_| shared.requests.is_idle(Requester::Sweep)) else { return };
+        if !std::mem::replace(&mut current.is_read, true) {
+            let findings = &current.run.findings;
+            if current.losses == shared.durable.record.losses
+                && findings.unreadable.is_empty()
+                && findings.differing.values().all(|finding| finding.is_membership)
+            {
+                repair.found_equal(shared, current.stops);
+            }
+            repair.request(Request::SweepEnd(self.started), now);
+        }
+    }
+
+    /// Ends the sweep with this number. Returns the requests that it answers.
+    pub(crate) fn end(&mut self, shared: &Shared, number: u64, now: Now) -> Vec<u64> {
+        let Some(current) = self.current.take_if(|_| number == self.started) else { return Vec::new() };
+        let findings = current.run.findings;
+        let circumstances = current.circumstances;
+        self.follows_flip &= findings.differing.values().any(is_left_behind);
+        let is_equal = findings.differing.is_empty() && findings.unreadable.is_empty();
+        let period = shared.config.parity_period * if is_equal { REMOTE_FACTOR } else { 1 };
+        let overhead = if is_equal { OVERHEAD_IN_KEYS } else { 0 };
+        let reads = (findings.size() + overhead).saturating_mul(circumstances.nodes);
+        let is_repairing = findings.differing.values().any(|finding| finding.is_repaired);
+        self.sweep_by(shared, now.mono + if is_repairing { period } else { period.max(pause(reads)) });
+        self.awaited.take_if(|awaited| *awaited <= number);
+        self.last = Some(Last { findings, circumstances, ended: now.mono });
+        self.error = None;
+
+        // An abort's comparison is the last one. It resumes repair only if it began after every node's rollback.
+        if is_equal && shared.durable.primary == Side::A && current.stops != shared.durable.record.stops() {
+            self.requested.extend(current.requested);
+            return Vec::new();
+        }
+        current.requested
+    }
+
+    pub(crate) fn on_result(
+        &mut self,
+        shared: &mut Shared,
+        repair: &mut Repair,
+        now: Now,
+        job: SweepJob,
+        result: Result<TaskResult, StoreError>,
+    ) {
+        let Some(Current { run, .. }) = &mut self.current else { return };
+        let side = match job {
+            SweepJob::Primary(_) => shared.durable.primary,
+            SweepJob::Secondary(_) => shared.other(),
+            SweepJob::List(side, _) => side,
+        };
+        if result.is_ok()
+            && !matches!(job, SweepJob::List(..))
+            && self.error.take_if(|(failed, _)| *failed == side).is_some()
+        {
+            self.awaited = self.awaited.max(Some(self.started));
+        }
+        match (job, result) {
+            (job, Err(error)) if error.is_outage() => self.on_outage(shared, &job, side, error.to_string(), now),
+            (SweepJob::List(..), Ok(TaskResult::Keys(keys))) => run.listed(shared, repair, side, keys, now),
+            (SweepJob::Secondary(key), Ok(TaskResult::Value(value))) => run.read_secondary(shared, key, value, now),
+            (SweepJob::Primary(key), Ok(TaskResult::Value(value))) => {
+                run.read_primary(shared, repair, key, value.as_ref(), now);
+            }
+            (SweepJob::Primary(key) | SweepJob::Secondary(key), Err(_)) => {
+                run.findings.unreadable.insert(key);
+            }
+            (_, Err(error)) => self.fail(shared, side, error.to_string(), now),
+            (_, Ok(_)) => self.fail(shared, side, "a store's response did not match the request".to_owned(), now),
+        }
+    }
+
+    /// Handles an error that the request queue retries. A lasting one is reported, while the sweep keeps its place.
+    fn on_outage(&mut self, shared: &mut Shared, job: &SweepJob, side: Side, error: String, now: Now) {
+        let failures = shared.requests.outage(Requester::Sweep).map_or(0, |outage| outage.failures);
+        let is_listing = matches!(job, SweepJob::List(..));
+        if failures >= MAX_FAILURES {
+            let is_superseded = self.awaited > Some(self.started);
+            let is_only_for_callers = !shared.durable.mirror && !self.follows_flip;
+            if is_listing || is_superseded || is_only_for_callers {
+                return self.fail(shared, side, error, now);
+            }
+            self.fail_callers(shared, &error);
+        }
+        if is_listing || failures >= FAILURES_OF_AN_OUTAGE {
+            self.record_error(side, error);
+        }
+    }
+
+    fn fail_callers(&mut self, shared: &mut Shared, error: &str) {
+        let mut ids = std::mem::take(&mut self.requested);
+        ids.extend(self.current.iter_mut().flat_map(|current| current.requested.drain(..)));
+        if !ids.is_empty() {
+            shared.effects.push_back(Output::Parity { ids, result: Err(error.to_owned()) });
+        }
+    }
+
+    /// Records why the stores cannot be compared. The gate then stops waiting for this sweep.
+    fn record_error(&mut self, side: Side, error: String) {
+        self.awaited.take_if(|awaited| *awaited <= self.started);
+        self.error = Some((side, error));
+    }
+
+    fn fail(&mut self, shared: &mut Shared, side: Side, error: String, now: Now) {
+        shared.requests.cancel_all(Requester::Sweep);
+        self.fail_callers(shared, &error);
+        self.current = None;
+        self.record_error(side, error);
+        self.sweep_by(shared, now.mono + shared.config.parity_period);
+    }
+
+    /// Returns the `parity` gate's objection if application values differ, or may differ by now.
+    ///
+    /// An outage of the primary leaves the last result in force, because the flip is its remedy.
+    pub(crate) fn objection(
+        &self,
+        shared: &Shared,
+        circumstances: impl FnOnce() -> Circumstances,
+        now: Now,
+    ) -> Option<Objection> {
+        let not_compared = |age_ms| Objection::NotCompared { age_ms, error: self.error() };
+        let Some(Last { findings, circumstances: then, ended }) = &self.last else { return Some(not_compared(None)) };
+        if let Some(objection) = self.differing(shared, |finding| !finding.is_repaired, false) {
+            return Some(objection);
+        }
+        let is_outdated = findings.has_values
+            && match self.error {
+                Some((side, _)) if side != shared.durable.primary => true,
+                // A rollback must not wait for the new store.
+                Some((Side::B, _)) => false,
+                // The primary still accepts this node's heartbeats, so the next sweep may succeed.
+                Some(_) if !shared.config.joins.is_empty() && shared.refused(now).is_none() => true,
+                _ => *then != circumstances(),
+            };
+        let age_ms = millis(now.mono.saturating_duration_since(*ended));
+        self.differing(shared, |_| true, true)
+            .or_else(|| (is_outdated || self.awaited.is_some()).then(|| not_compared(Some(age_ms))))
+    }
+
+    /// Returns the difference that waits for the operator, apart from keys that `only_in_other_store` reports.
+    pub(crate) fn undecided(&self, shared: &Shared) -> Option<Objection> {
+        let needs_operator = |finding: &Finding| match shared.durable.mirror {
+            true => !finding.is_repaired && !finding.is_extra_key(),
+            false => self.follows_flip && is_left_behind(finding),
+        };
+        // An observer cannot know whether the fleet is repairing.
+        self.differing(shared, needs_operator, false).filter(|_| !shared.config.observer)
+    }
+
+    /// Returns the objection about the values of which the secondary lacked some part in the last sweep.
+    pub(crate) fn missing_values(&self, shared: &Shared) -> Option<Objection> {
+        self.differing(shared, |finding| finding.mismatch.has_missing() && !finding.is_repaired, false)
+    }
+
+    fn differing(&self, shared: &Shared, wanted: impl Fn(&Finding) -> bool, repairing: bool) -> Option<Objection> {
+        let (keys, such_as) = summarize_names(self.findings()?.select(|one| !one.is_membership && wanted(one)))?;
+        Some(Objection::ValuesDiffer {
+            store: shared.other_kind(),
+            primary: shared.primary_kind(),
+            keys,
+            such_as,
+            repairing,
+        })
+    }
+}
+
+const fn is_left_behind(finding: &Finding) -> bool {
+    !finding.is_membership && finding.mismatch.has_extra()
+}
+
+fn pause(reads: usize) -> Duration {
+    PAUSE_PER_READ.saturating_mul(u32::try_from(reads).unwrap_or(u32::MAX))
+}
