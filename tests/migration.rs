@@ -14,6 +14,7 @@ mod load;
 mod long_work;
 mod network_faults;
 mod observer;
+mod order;
 mod own_writes;
 mod parity;
 mod problems;

@@ -49,6 +49,8 @@
 //!   application value is mirrored only if the primary turns out to hold it.
 //! - A reader sees the ring entries that a plain reader of the primary sees, and a flip brings back none that were
 //!   removed there.
+//! - Of two plain changes that did not overlap, the later one wins in both stores, whichever primaries their nodes had.
+//!   [`order`] has the rules and their conditions.
 //! - No operation hangs because of a flip.
 
 mod core;
@@ -93,5 +95,5 @@ pub use self::model::status::{
 };
 pub use self::model::table_key::{TableKey, TablePart};
 pub use self::model::view::{Phase, View};
-pub use self::model::{data_loss, retirement, values};
+pub use self::model::{data_loss, order, retirement, values};
 pub use self::shared::durable::Durable;

@@ -25,6 +25,7 @@ use super::machines::sweep::Sweep;
 use super::machines::sweep::findings::Findings;
 use super::machines::write_path::delivery::{Deliveries, Delivery, Outcome};
 use super::machines::write_path::ops::{self, Ops};
+use super::machines::write_path::retract;
 use super::machines::write_path::unconfirmed;
 use super::model::config::MultiConfig;
 use super::model::config::side::Side;
@@ -260,7 +261,8 @@ impl MultiCore {
             Input::OpDropped { id } => self.ops.dropped(shared, id, now),
             Input::Intent { id, delta } => self.ops.intent(shared, id, delta, now),
             Input::OpDone { id, side, result } => self.ops.done(shared, id, side, result, now),
-            Input::Amended { key, delta } => ops::amended(shared, &key, &delta, now),
+            Input::Amended { key, side, delta } => ops::amended(shared, &key, side, &delta, now),
+            Input::Discarded { key, change, removed_at } => retract::discarded(shared, &key, &change, removed_at, now),
             Input::OpOnCachedDone { id, delta } => self.ops.on_cached_done(shared, id, delta, now),
             Input::TaskDone { id, result } => {
                 for task in shared.batches.finish(id, result) {
@@ -305,7 +307,11 @@ impl MultiCore {
         }
         let last = self.last_pump;
         let shared = &self.shared;
-        let outboxes = shared.durable.outbox.iter().map(|outbox| outbox.next_deadline(last));
+        let outboxes = shared
+            .durable
+            .outbox
+            .iter()
+            .flat_map(|outbox| [outbox.next_deadline(last), outbox.retractions.next_deadline(last)]);
         let machines = [
             shared.requests.next_deadline(last),
             self.backfill.next_deadline(last),
@@ -334,7 +340,7 @@ impl MultiCore {
     /// 5. Those five run again, to handle that restart and each other's signals.
     /// 6. *After-crash*, *store mismatch* and *heartbeats* check the secondary. They run after the flip, which may
     ///    change which store that is.
-    /// 7. *Requests and writes* are sent once every state machine has queued its own.
+    /// 7. *Requests, writes and retractions* are sent once every state machine has queued its own.
     /// 8. The *rollback state* and *events* reflect the results.
     /// 9. The *shutdown* completes if nothing is pending.
     fn pump(&mut self, now: Now) {
@@ -363,6 +369,7 @@ impl MultiCore {
                 || matches!(requester, Requester::Record | Requester::Restore | Requester::Flip | Requester::Removals)
         });
         self.deliveries.step(&mut self.shared, now);
+        retract::step(&mut self.shared, now);
         self.record_rollback_safe(now);
         self.report(now);
         self.finish_shutdown(now);
@@ -439,6 +446,9 @@ impl MultiCore {
     /// Routes a task's result to the state machine that requested it.
     fn task_done(&mut self, now: Now, id: TaskId, result: Result<TaskResult, StoreError>) {
         let shared = &mut self.shared;
+        if retract::on_result(shared, id, &result, now) {
+            return;
+        }
         if let Some(delivery) = self.deliveries.on_result(shared, id, &result, now) {
             if delivery.is_value
                 && delivery.side == shared.other()
@@ -582,13 +592,15 @@ impl MultiCore {
         self.restore.stop(shared);
         for outbox in &mut shared.durable.outbox {
             outbox.retry_now();
+            outbox.retractions.hurry(now.mono);
         }
     }
 
     fn finish_shutdown(&mut self, now: Now) {
         let Some(until) = self.drain_until else { return };
         let left = self.outbox_len();
-        let is_drained = left == 0 && self.ops.len() == 0;
+        let retracts = self.shared.durable.outbox.iter().any(|outbox| outbox.retractions.is_awaited(u64::MAX));
+        let is_drained = left == 0 && !retracts && self.ops.len() == 0;
         if is_drained {
             self.repair.leave(&mut self.shared, now);
         }

@@ -12,6 +12,7 @@ pub(super) mod merge;
 pub(super) mod message;
 pub(super) mod missing;
 pub(super) mod objection;
+pub mod order;
 pub(super) mod peers;
 pub(super) mod problem;
 pub(super) mod progress;

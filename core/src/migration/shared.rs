@@ -220,7 +220,8 @@ impl Shared {
         stamp.seq
     }
 
-    fn stamp(&mut self, now: Now) -> Stamp {
+    /// Assigns the next outbox position.
+    pub(super) fn stamp(&mut self, now: Now) -> Stamp {
         self.durable.seq += 1;
         Stamp { seq: self.durable.seq, at: now.mono }
     }

@@ -118,7 +118,7 @@ impl GossipClient {
 
     /// Writes on the calling thread and waits until the update has been sent. Fails if there are other members and
     /// sending to all of them fails.
-    async fn write<T>(
+    pub(crate) async fn write<T>(
         &self,
         key: &str,
         operation: impl FnOnce(&mut GossipStore, Now) -> Result<T, StoreError>,

@@ -158,7 +158,9 @@ impl GossipShared {
                     }
                     self.events.publish(NodeEvent::EntriesRefused { key: key.to_string(), refused });
                 }
-                Output::Discarded { key, change } => self.tell_mirror(WriteRevised::Discarded { key, change }),
+                Output::Discarded { key, change, removed_at } => {
+                    self.tell_mirror(WriteRevised::Discarded { key, change, removed_at })
+                }
                 Output::Amended { key, change } => self.tell_mirror(WriteRevised::Amended { key, change }),
                 Output::DeleteHorizon { unix_secs } => {
                     if let Some((membership, horizon)) = self.announce.get().zip(unix_secs.try_into().ok()) {

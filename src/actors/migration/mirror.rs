@@ -13,6 +13,7 @@ mod merge;
 mod operation;
 pub(crate) mod overwrite;
 pub(crate) mod progress;
+mod removal;
 mod revisions;
 pub(crate) mod shared;
 mod task;
@@ -252,8 +253,8 @@ impl Mirror {
         let is_split = self.core.view().mirror_enabled && !self.core.fleet_reads(shared.config.name(side));
         let work = async move { operation::run((id, request), &shared, side, &target, is_split, intents).await };
         let run = ctx.spawn(work.into_actor(self).map(move |result, this, ctx| {
-            if let Ok(Effect::Removed(seen)) = &result {
-                this.follow_delete(side, key, seen, ctx);
+            if let Ok(Effect::RemovedAbsent(tombstones)) = &result {
+                this.input(Input::Amended { key, side, delta: tombstones.clone() }, ctx);
             }
             let effect = result.as_ref().map_err(Clone::clone).map(Effect::for_core);
             if let Some(pending) = this.pending.get_mut(&id) {

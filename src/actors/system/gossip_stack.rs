@@ -46,6 +46,8 @@ const MAX_QUEUED_STATE_BYTES: usize = 3 * annulus_core::wire::stream::MAX_USER_S
 /// The gossip side of a node: transport, membership, store.
 pub(crate) struct GossipStack {
     pub(super) client: SharedStore,
+    /// The same client with its own methods, unless the node is an observer.
+    pub(super) writer: Option<Arc<GossipClient>>,
     pub(crate) actor: Addr<Gossip>,
     pub(crate) membership: Addr<Membership>,
     pub(crate) transport: Arc<TransportShared>,
@@ -249,9 +251,11 @@ pub(super) fn start_gossip(
     spawner.spawn_in(gossip_context, "gossip", Gossip::new(gossip_shared.clone(), membership_shared.clone()));
     spawner.spawn_in(membership_context, "membership", Membership::new(membership_shared.clone()));
     let joined = membership_shared.joined.subscribe();
+    let client = GossipClient::new(env, gossip.clone(), gossip_shared.clone(), joined);
     GossipStack {
-        actor: gossip.clone(),
-        client: ReadOnlyStore::wrap_if(observer, GossipClient::new(env, gossip, gossip_shared.clone(), joined)),
+        actor: gossip,
+        writer: (!observer).then(|| client.clone()),
+        client: ReadOnlyStore::wrap_if(observer, client),
         membership,
         transport: transport_shared,
         shared: membership_shared,

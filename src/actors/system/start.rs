@@ -173,6 +173,7 @@ impl System {
                     announce: gossip.as_ref().map(|gossip| gossip.membership.clone().recipient()),
                     propagation: propagation.clone(),
                     gossip: gossip.as_ref().map(|gossip| gossip.store.clone()),
+                    gossip_writer: gossip.as_ref().and_then(|gossip| gossip.writer.clone()),
                 };
                 let two_stores = start_mirror(&spawner, &config, &codecs, &events, links, sides)?;
                 // Both stores already reject an observer's writes. Reject them here too, before the mirror queues them.

@@ -2,6 +2,7 @@
 
 pub(super) mod combine;
 mod delete;
+mod mirrored;
 pub(super) mod order;
 pub(super) mod receive;
 pub(super) mod recreation;

@@ -137,12 +137,14 @@ pub enum Output {
         /// The names of some recent entries with timestamps in the future.
         ahead: Vec<String>,
     },
-    /// A peer's delete has discarded changes that this node made. The peer may never have seen them.
+    /// A peer's delete or removal has discarded changes that this node made. The peer may never have seen them.
     Discarded {
         /// The key.
         key: Arc<str>,
         /// This node's latest changes to the key.
         change: crate::kv::Value,
+        /// The time of the delete or removal, in microseconds since the Unix epoch.
+        removed_at: i64,
     },
     /// A key was packed, or has gained only tombstones of entries that it did not have. Readers need its new state, but
     /// watchers do not.

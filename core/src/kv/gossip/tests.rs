@@ -81,6 +81,7 @@ fn outputs(store: &mut GossipStore) -> (Vec<UserBroadcast>, Vec<(String, Option<
             Output::Changed { key, entry } => changed.push((key.to_string(), entry.map(|entry| entry.version))),
             Output::Refused { .. } => panic!("these values have no admission rules"),
             Output::DatedAhead { .. } | Output::NoRoom { .. } | Output::Refreshed { .. } | Output::Amended { .. } => {}
+            Output::Discarded { .. } => {}
             _ => panic!("an unnamed store sends no compact messages"),
         }
     }

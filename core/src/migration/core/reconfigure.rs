@@ -3,7 +3,7 @@
 use super::MultiCore;
 use crate::clock::Now;
 use crate::migration::machines::flip::Swap;
-use crate::migration::machines::write_path::unconfirmed;
+use crate::migration::machines::write_path::{retract, unconfirmed};
 use crate::migration::model::config::RuntimeMulti;
 use crate::migration::model::config::side::Side;
 use crate::migration::model::event::MigrationEvent;
@@ -74,6 +74,7 @@ impl MultiCore {
         } else {
             self.restore.cancel(shared);
             self.backfill.cancel(shared);
+            retract::cancel(shared);
             shared.event(MigrationEvent::MirrorDisabled);
         }
     }
@@ -151,6 +152,7 @@ impl MultiCore {
         shared.publish();
         shared.event(MigrationEvent::Flipped { from, to: shared.primary_name(), took: swap.took, generation });
         unconfirmed::flipped(shared, now);
+        retract::flipped(shared, now);
         self.ops.flipped(shared, now);
         self.removals.flipped(shared);
         if has_served {

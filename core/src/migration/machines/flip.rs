@@ -249,6 +249,7 @@ impl Pending {
         }
         // Old writes may be waiting for the old primary, which the flip does not wait for.
         shared.durable.outbox[self.to.index()].retry_values_now();
+        shared.durable.outbox[self.to.index()].retractions.hurry(now.mono);
         self.reason = None;
         self.stage = FlipStage::CarryingOver { round: 1, up_to: shared.durable.seq };
         shared.carry_over_to = Some(self.to);
@@ -263,10 +264,10 @@ impl Pending {
         if !shared.policy.carries_over() {
             return true;
         }
-        if !outbox.sent_up_to(*up_to) {
+        if !outbox.sent_up_to(*up_to) || outbox.retractions.is_awaited(*up_to) {
             return false;
         }
-        if outbox.len() == 0 || *round >= MAX_ROUNDS {
+        if (outbox.len() == 0 && !outbox.retractions.is_awaited(u64::MAX)) || *round >= MAX_ROUNDS {
             return true;
         }
         *round += 1;

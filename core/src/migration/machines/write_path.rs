@@ -2,4 +2,5 @@
 
 pub(crate) mod delivery;
 pub(crate) mod ops;
+pub(crate) mod retract;
 pub(crate) mod unconfirmed;

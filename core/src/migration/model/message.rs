@@ -8,6 +8,7 @@ use super::config::RuntimeMulti;
 use super::config::side::Side;
 use super::corrections::Corrections;
 use super::event::MigrationEvent;
+use super::order::{Removal, Retraction};
 use super::peers::Peer;
 use super::record::RecordUpdate;
 use super::values::Overwrite;
@@ -48,8 +49,13 @@ pub enum OpEffect {
     Unchanged,
     /// The store acknowledged the delete of a ring, or of a value that could not be read.
     Deleted,
-    /// The store acknowledged the delete of an application value, which held these entries.
-    Removed(Value),
+    /// The store acknowledged the delete of an application value.
+    Removed {
+        /// The entries that it held, or `None` if the key was absent.
+        seen: Option<Value>,
+        /// The [time](super::order::time_of) just before the delete.
+        at: i64,
+    },
     /// The operation was a read. Its value is reported separately, as [`Input::Delivered`].
     Read,
 }
@@ -74,6 +80,8 @@ pub enum TaskResult {
     Done,
     /// A merge created the key.
     Created,
+    /// These entries were removed, although no operation on this node had seen them in the other store.
+    Removed(Value),
     /// The key's value, or `None` if the key does not exist.
     Value(Option<Value>),
     /// The keys under the prefix.
@@ -135,12 +143,23 @@ pub enum Input {
         /// The delta that the callback produced, or `None` if it kept the value or aborted.
         delta: Option<Value>,
     },
-    /// The gossip store has made a change for this node that no operation has returned.
+    /// This node has removed entries that a store lacked, so no operation has returned the change.
     Amended {
         /// The key.
         key: Arc<str>,
+        /// The store.
+        side: Side,
         /// The change, which consists of tombstones.
         delta: Value,
+    },
+    /// Another node's delete or removal in gossip may have discarded writes of this node.
+    Discarded {
+        /// The key.
+        key: Arc<str>,
+        /// The writes.
+        change: Value,
+        /// The [time](super::order::time_of) of the delete or removal.
+        removed_at: i64,
     },
     /// A task finished. An attempt that exceeds the mirror timeout fails with [`StoreError::Timeout`].
     TaskDone {
@@ -221,6 +240,8 @@ pub enum Task {
         key: Arc<str>,
         /// The change to merge.
         delta: Value,
+        /// For recent plain changes, the [time](super::order::time_of) at which the first was acknowledged.
+        written_at: Option<i64>,
     },
     /// Like [`Task::Merge`], for a delayed write of an application value. Only the part that is
     /// [still valid](super::values::still_valid) according to the other store is merged.
@@ -229,6 +250,8 @@ pub enum Task {
         key: Arc<str>,
         /// The change to merge.
         delta: Value,
+        /// For recent plain changes, the [time](super::order::time_of) at which the first was acknowledged.
+        written_at: Option<i64>,
         /// Whether the write has waited as long as a tombstone lives.
         is_old: bool,
         /// Whether to fail with [`StoreError::Aborted`], rather than merge everything, if the other store cannot be
@@ -247,6 +270,24 @@ pub enum Task {
         key: Arc<str>,
         /// The change.
         overwrite: Overwrite,
+    },
+    /// Mirror the delete of an application value.
+    ///
+    /// The result is [`TaskResult::Removed`] if a central store had entries that the delete missed. If gossip cannot
+    /// order the delete by its time, the result is [`TaskResult::Value`] with the value before the delete.
+    Remove {
+        /// The key.
+        key: Arc<str>,
+        /// The delete.
+        removal: Removal,
+    },
+    /// Remove entries that the other store lacks. The result is [`TaskResult::Removed`] if there were
+    /// any. Fails with [`StoreError::Aborted`] if the other store cannot be read.
+    Retract {
+        /// The key.
+        key: Arc<str>,
+        /// The entries.
+        retraction: Retraction,
     },
     /// Update the migration record. The result is [`TaskResult::Value`] with the record that the update was applied to.
     Record {

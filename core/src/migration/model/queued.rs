@@ -1,10 +1,6 @@
 //! The queued changes of one key, and how they combine.
 
-use std::sync::Arc;
-
-use super::merge::merged;
-use super::message::Task;
-use super::values::{Overwrite, live, minus, union};
+use super::values::{live, minus, union};
 use crate::clock::Now;
 use crate::kv::Value;
 
@@ -13,15 +9,27 @@ use crate::kv::Value;
 pub(crate) enum Deletion {
     /// Deletes the key, whatever it holds. Used for rings, and for values that could not be read.
     Key,
-    /// Removes these entries and their older versions, which are all that the delete saw.
-    Entries(Value),
+    /// Deletes an application value.
+    Entries {
+        /// All that the delete saw. These entries are removed with their older versions.
+        seen: Option<Value>,
+        /// The [time](super::order::time_of) of the delete, if it is known.
+        at: Option<i64>,
+    },
 }
 
 impl Deletion {
+    /// Returns the deletion of these entries at an unknown time.
+    pub(crate) const fn of(seen: Value) -> Self {
+        Self::Entries { seen: Some(seen), at: None }
+    }
+
     /// Returns the deletion that has the effect of both.
     pub(crate) fn and(self, other: Option<Self>, now: Now) -> Self {
         match (self, other) {
-            (Self::Entries(one), Some(Self::Entries(other))) => Self::Entries(merged(&one, &other, now)),
+            (Self::Entries { seen, at }, Some(Self::Entries { seen: other_seen, at: other_at })) => {
+                Self::Entries { seen: union(seen.as_ref(), other_seen.as_ref(), now), at: at.max(other_at) }
+            }
             (_, Some(_)) => Self::Key,
             (only, None) => only,
         }
@@ -31,14 +39,7 @@ impl Deletion {
     pub(crate) fn spares(&self, earlier: Option<&Value>, now: Now) -> Option<Value> {
         match self {
             Self::Key => None,
-            Self::Entries(seen) => minus(earlier, Some(seen), now),
-        }
-    }
-
-    pub(crate) fn task(&self, key: Arc<str>) -> Task {
-        match self {
-            Self::Key => Task::Delete { key },
-            Self::Entries(seen) => Task::Overwrite { key, overwrite: Overwrite { seen: seen.clone(), with: None } },
+            Self::Entries { seen, .. } => minus(earlier, seen.as_ref(), now),
         }
     }
 }

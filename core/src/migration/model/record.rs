@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher as _;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
@@ -81,6 +82,13 @@ impl Record {
     /// Returns whether every node that reports, and has not left, reads `store`.
     pub(crate) fn all_read(&self, store: StoreName) -> bool {
         self.present().all(|report| report.primary == store)
+    }
+
+    /// Returns whether a node may have written through another store than `store` within the last `period`.
+    #[must_use]
+    pub fn may_be_split(&self, store: StoreName, period: Duration, now: Now) -> bool {
+        let start = Now { unix: now.unix.saturating_sub(period), ..now }.unix_millis();
+        !self.all_read(store) || (self.stops > 0 && self.present().any(|report| report.since >= start))
     }
 
     /// Returns the primary in the latest report, even if its node has left.

@@ -31,6 +31,11 @@ pub fn is_membership(value: &Value) -> bool {
     value.is::<Desc>() || value.is::<PartitionRingDesc>() || value.is::<Board>()
 }
 
+/// Returns whether the value's type is last-writer-wins, so that each of its entries has a stamp.
+pub(crate) fn has_stamps(value: &Value) -> bool {
+    value.with_stamps(|_| true).is_some()
+}
+
 /// Returns the value without its tombstones, or `None` if nothing else is left.
 pub(crate) fn live(value: Option<&Value>, now: Now) -> Option<Value> {
     let live = value?.without_tombstones(None).0;
@@ -157,11 +162,18 @@ impl Overwrite {
     }
 
     /// Returns the overwrite that removes the entries of a `discarded` write from `copy`, unless `original` has them
-    /// again. The entries of `original` that they were hiding take their place.
+    /// again. Entries with stamps take their older versions along, and an empty copy of a missing key goes too. Others
+    /// give way to the entries of `original` that they were hiding.
     #[must_use]
     pub fn of_discarded(discarded: &Value, original: Option<&Value>, copy: Option<&Value>, now: Now) -> Option<Self> {
-        // An entry that merely looks older than the discarded one belongs to the recreated key.
         let covered = within(copy, Some(discarded), now);
+        if has_stamps(discarded) {
+            let emptied = copy.filter(|_| original.is_none() && live(copy, now).is_none());
+            let seen = Difference::between(original, covered.as_ref(), now).extra.or_else(|| emptied.cloned())?;
+            return Some(Self { seen, with: None });
+        }
+
+        // An entry that merely looks older than the discarded one belongs to the recreated key.
         let identical = minus(covered.as_ref(), minus(Some(discarded), copy, now).as_ref(), now);
 
         let seen = minus(identical.as_ref(), original, now)?;
@@ -201,7 +213,7 @@ impl Overwrite {
         };
         let is_wanted = |value: &Value| Difference::between(Some(&wanted), Some(value), now).is_empty();
         // Without stamps, a tombstone that outlasts a delete would reject the entry when it is created again.
-        let is_unordered_delete = with.is_none() && current.with_stamps(|_| true).is_none();
+        let is_unordered_delete = with.is_none() && !has_stamps(current);
         if is_unordered_delete && minus(Some(current), Some(&wanted), now).is_some() {
             Edit::Replace(Some(wanted))
         } else if is_wanted(current) {

@@ -26,6 +26,8 @@ pub struct Durable {
     pub(crate) primary: Side,
     pub(crate) mirror: bool,
     pub(crate) generation: u64,
+    /// The wall-clock time of the last flip in microseconds, or 0.
+    pub(crate) flipped_at: i64,
     pub(crate) waiting: bool,
     /// The first runtime configuration, while it waits for the migration record.
     pub(crate) first_runtime: Option<RuntimeMulti>,
@@ -97,6 +99,7 @@ impl Durable {
             primary: Side::A,
             mirror: config.mirror_enabled,
             generation: 0,
+            flipped_at: 0,
             waiting: config.wait_for_runtime,
             first_runtime: None,
             pending: None,

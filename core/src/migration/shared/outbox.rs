@@ -10,14 +10,18 @@
 //! A store may also fail for just one key with an error that looks like an outage, such as a timeout or status 500. If
 //! that recurs while the store acknowledges other keys, the error is treated as specific to that key.
 
+pub(crate) mod retractions;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use self::retractions::Retractions;
 use super::requests::backoff::RetryDelays;
 use crate::clock::Now;
 use crate::kv::{StoreError, Value};
 use crate::migration::model::merge::merged;
 use crate::migration::model::message::TaskId;
+use crate::migration::model::order::time_of;
 use crate::migration::model::queued::{Deletion, Queued, Work};
 use crate::migration::model::values::{is_membership, union};
 use crate::shared_map::SharedMap;
@@ -56,6 +60,8 @@ pub(crate) enum Reason {
 pub(crate) struct Started {
     pub(crate) key: Arc<str>,
     pub(crate) work: Work,
+    /// For a merge, the wall-clock time at which its first write was queued.
+    pub(crate) written_at: Option<i64>,
     /// When it was queued.
     pub(crate) since: Instant,
 }
@@ -65,6 +71,7 @@ pub(crate) struct Started {
 struct InFlight {
     task: TaskId,
     work: Work,
+    written_at: Option<i64>,
     oldest: Stamp,
     newest: u64,
 }
@@ -75,6 +82,8 @@ struct Entry {
     delete: Option<(u64, Deletion)>,
     /// The queued δ.
     delta: Option<Value>,
+    /// When the first write of `delta` was queued, while that is set.
+    written_at: Option<i64>,
     /// The stamp of the oldest queued write.
     waiting: Option<Stamp>,
     /// The position of the newest write ever queued in this entry.
@@ -133,6 +142,7 @@ pub(crate) struct Flushed {
 /// The `ready`, `delayed` and `oldest` indexes are updated with every change, so no query scans all entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox {
+    pub(crate) retractions: Retractions,
     entries: SharedMap<Arc<str>, Entry>,
     /// Entries that can be sent now, in send order.
     ready: SharedMap<(SendOrder, Arc<str>), ()>,
@@ -207,7 +217,8 @@ impl Outbox {
             entry.delta.clone().map(Work::Merge),
         ];
         let is_value = |work: &Work| match work {
-            Work::Merge(value) | Work::Delete(Deletion::Entries(value)) => !is_membership(value),
+            Work::Merge(value) => !is_membership(value),
+            Work::Delete(Deletion::Entries { .. }) => true,
             Work::Delete(Deletion::Key) => false,
         };
         Queued(all.into_iter().flatten().filter(is_value).collect())
@@ -231,6 +242,7 @@ impl Outbox {
     /// Merges `delta` into the key's queued delta.
     pub(crate) fn push_delta(&mut self, key: &Arc<str>, delta: &Value, stamp: Stamp, reason: Reason, now: Now) {
         self.change(key, |entry| {
+            entry.add_time(time_of(now));
             entry.delta = Some(match entry.delta.take() {
                 Some(waiting) => merged(&waiting, delta, now),
                 None => delta.clone(),
@@ -311,7 +323,7 @@ impl Outbox {
         // Oldest first, so that a busy key does not starve others. Failed probes move a key back, because the key
         // itself may cause the timeouts, for example a large value on a slow link.
         let key = self.ready.first().map(|((_, key), ())| key.clone())?;
-        let (work, since) = self.change(&key, |entry| {
+        let started = self.change(&key, |entry| {
             let oldest = entry.waiting.take()?;
             let (work, newest) = match (entry.delete.take(), entry.delta.take()) {
                 (Some((seq, deletion)), delta) => {
@@ -323,11 +335,12 @@ impl Outbox {
                 (None, Some(delta)) => (Work::Merge(delta), entry.newest),
                 (None, None) => return None,
             };
-            entry.flight = Some(InFlight { task, work: work.clone(), oldest, newest });
-            Some((work, oldest.at))
+            let written_at = entry.written_at.filter(|_| matches!(work, Work::Merge(_)));
+            entry.flight = Some(InFlight { task, work: work.clone(), written_at, oldest, newest });
+            Some(Started { key: key.clone(), work, written_at, since: oldest.at })
         })?;
         self.in_flight += 1;
-        Some(Started { key, work, since })
+        Some(started)
     }
 
     /// Handles the result of a task. Returns `None` if it is not the key's in-flight task.
@@ -426,6 +439,7 @@ impl Outbox {
     /// Requeues all in-flight writes after an actor restart.
     pub(crate) fn restart(&mut self, now: Now) {
         self.in_flight = 0;
+        self.retractions.restart(now.mono);
         self.change_all(|entry| {
             if let Some(flight) = entry.flight.take() {
                 entry.requeue(flight, now);
@@ -491,6 +505,11 @@ impl Entry {
         self.copies |= reason == Reason::Copy;
     }
 
+    /// Records the time of writes that are about to be added to `delta`.
+    fn add_time(&mut self, at: i64) {
+        self.written_at = Some(self.written_at.filter(|_| self.delta.is_some()).map_or(at, |first| first.min(at)));
+    }
+
     fn add_delete(&mut self, seq: u64, deletion: Deletion, now: Now) {
         let (other_seq, other) = self.delete.take().unzip();
         self.delete = Some((seq.max(other_seq.unwrap_or_default()), deletion.and(other, now)));
@@ -505,6 +524,9 @@ impl Entry {
                     Some((_, later)) => later.spares(Some(&value), now),
                     None => Some(value),
                 };
+                if let Some(written_at) = flight.written_at.filter(|_| left.is_some()) {
+                    self.add_time(written_at);
+                }
                 self.delta = union(left.as_ref(), self.delta.as_ref(), now);
             }
         }

@@ -8,6 +8,7 @@ use std::fmt;
 use crate::clock::Now;
 use crate::kv::Value;
 use crate::migration::model::missing::{Missing, missing};
+use crate::migration::model::order::OrderRule;
 
 /// See the [module documentation](self).
 pub(crate) trait Policy: fmt::Debug + Send + Sync {
@@ -24,6 +25,11 @@ pub(crate) trait Policy: fmt::Debug + Send + Sync {
 
     /// Returns whether writes are mirrored when a failing primary does not acknowledge them.
     fn mirrors_unacknowledged(&self) -> bool {
+        true
+    }
+
+    /// Returns whether a rule for the order of changes applies.
+    fn follows(&self, _: OrderRule) -> bool {
         true
     }
 }

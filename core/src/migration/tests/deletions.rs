@@ -191,7 +191,7 @@ impl Simulation {
         }
         let stamp = u64::try_from(self.at.as_micros()).unwrap();
         let delta = Map::one(&format!("node-{n}"), stamp, Some(stamp));
-        self.stores.answer(side, &Task::Merge { key, delta: delta.value() }, self.start + self.at);
+        self.stores.answer(side, &Task::Merge { key, delta: delta.value(), written_at: None }, self.start + self.at);
         Ok(OpEffect::Written(delta.value()))
     }
 

@@ -39,7 +39,7 @@ fn copied(size: usize) {
                 TaskResult::Keys(keys.map(ToString::to_string).collect())
             }
             Task::Get { key } => TaskResult::Value(held.get(&key).cloned()),
-            Task::Merge { key, delta } => {
+            Task::Merge { key, delta, .. } => {
                 there.insert(key, delta);
                 TaskResult::Done
             }

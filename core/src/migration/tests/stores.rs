@@ -203,7 +203,7 @@ impl Stores {
         match task {
             Task::List { .. } | Task::Get { .. } | Task::Exists { .. } => read(store, task, |value| value),
             Task::GetMany { .. } | Task::CopyMany { .. } => panic!("these stores read one key at a time"),
-            Task::Merge { key, delta } | Task::Resend { key, delta, .. } => {
+            Task::Merge { key, delta, .. } | Task::Resend { key, delta, .. } => {
                 let before = store.get(key).cloned();
                 let joined = match &before {
                     Some(value) => value.join(delta, now).unwrap().value,
@@ -231,6 +231,17 @@ impl Stores {
                     Edit::Done | Edit::Outdated => {}
                 }
                 TaskResult::Done
+            }
+            Task::Remove { key, removal } => match removal.overwrite(None, now) {
+                Some(overwrite) => self.answer(side, &Task::Overwrite { key: key.clone(), overwrite }, now),
+                None => TaskResult::Done,
+            },
+            Task::Retract { key, retraction } => {
+                match self[side].get(key).and_then(|copy| retraction.overwrite(self[side.other()].get(key), copy, now))
+                {
+                    Some(overwrite) => self.answer(side, &Task::Overwrite { key: key.clone(), overwrite }, now),
+                    None => TaskResult::Done,
+                }
             }
             Task::Record { key, update } => {
                 let record = update.apply(store.get(key).and_then(Value::downcast_ref).unwrap_or(&Record::default()));

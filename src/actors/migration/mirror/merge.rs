@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use annulus_core::kv::{CasAction, StoreError, Value};
+use annulus_core::migration::order::creates_key;
 use annulus_core::migration::values::{Overwrite, is_membership, still_valid};
 use annulus_core::migration::{KeyCopy, Side, TaskResult};
 use futures_util::future::join_all;
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 
 use super::overwrite;
 use super::shared::MirrorShared;
+use crate::actors::gossip::client::GossipClient;
 
 /// The key's value in the source store, or the error of reading it.
 type Source = Result<Option<Value>, StoreError>;
@@ -23,10 +25,17 @@ type Source = Result<Option<Value>, StoreError>;
 ///
 /// # Errors
 /// Returns [`StoreError::Absent`] if neither store has the key, and otherwise the store's error.
-pub(super) async fn send(shared: &MirrorShared, side: Side, key: &str, delta: Value) -> Result<TaskResult, StoreError> {
-    let write = Write { shared, side, key, delta: &delta, is_recent: true };
-    if let Some(found) = write.merge(&delta, false).await? {
-        return Ok(TaskResult::Value(Some(found)));
+pub(super) async fn send(
+    shared: &MirrorShared,
+    side: Side,
+    key: &str,
+    delta: Value,
+    written_at: Option<i64>,
+) -> Result<TaskResult, StoreError> {
+    let write = Write { shared, side, key, delta: &delta, written_at, is_recent: true };
+    let found = write.merge(&delta, false).await?;
+    if found.is_some() || !write.creates(&delta) {
+        return Ok(TaskResult::Value(found));
     }
     match shared.peek(side.other(), key).await {
         Ok(None) => Err(write.absent()),
@@ -43,6 +52,7 @@ pub(super) async fn resend(
     side: Side,
     key: &str,
     delta: Value,
+    written_at: Option<i64>,
     is_old: bool,
     must_check: bool,
 ) -> Result<TaskResult, StoreError> {
@@ -51,7 +61,7 @@ pub(super) async fn resend(
         Err(error) if must_check => {
             Err(StoreError::Aborted(format!("an old write of {key:?} cannot be confirmed: {error}")))
         }
-        source => Write { shared, side, key, delta: &delta, is_recent: !is_old }.run(&source).await,
+        source => Write { shared, side, key, delta: &delta, written_at, is_recent: !is_old }.run(&source).await,
     }
 }
 
@@ -64,7 +74,14 @@ pub(super) async fn copy_many(
     let keys: Vec<_> = copies.iter().map(|copy| copy.key.clone()).collect();
     let read_sources =
         async || shared.read_many(side.other(), &keys).await.unwrap_or_else(|error| vec![Err(error); keys.len()]);
-    let writes = copies.iter().map(|KeyCopy { key, delta }| Write { shared, side, key, delta, is_recent: true });
+    let writes = copies.iter().map(|KeyCopy { key, delta }| Write {
+        shared,
+        side,
+        key,
+        delta,
+        written_at: None,
+        is_recent: true,
+    });
 
     let merges = writes.clone().zip(read_sources().await).map(|(write, source)| async move {
         shared.check_caught_up(side, write.key)?;
@@ -90,6 +107,8 @@ struct Write<'a> {
     side: Side,
     key: &'a str,
     delta: &'a Value,
+    /// Set for recent plain changes, which keep their original time.
+    written_at: Option<i64>,
     /// Whether the write is newer than any expired tombstone.
     is_recent: bool,
 }
@@ -110,16 +129,24 @@ impl Write<'_> {
             Ok(source) if !is_membership(self.delta) => still_valid(self.delta, source.as_ref(), self.shared.env.now()),
             _ => Some(self.delta.clone()),
         };
-        let may_create = !matches!(source, Ok(None));
-        match self.merge(&valid.ok_or_else(|| self.absent())?, may_create).await? {
-            Some(found) => Ok(TaskResult::Value(Some(found))),
+        let valid = valid.ok_or_else(|| self.absent())?;
+        let creates = self.creates(&valid);
+        let may_create = creates && !matches!(source, Ok(None));
+        match self.merge(&valid, may_create).await? {
             None if may_create => Ok(TaskResult::Created),
-            None => Err(self.absent()),
+            None if creates => Err(self.absent()),
+            found => Ok(TaskResult::Value(found)),
         }
     }
 
     /// Merges `delta` into the key. Returns the value that it had before.
     async fn merge(&self, delta: &Value, may_create: bool) -> Result<Option<Value>, StoreError> {
+        if let Some((gossip, at)) = self.ordering_gossip() {
+            return gossip
+                .write(self.key, |store, now| store.merge_mirrored(now, self.key, delta, at, may_create))
+                .await;
+        }
+
         let MirrorShared { config, env, .. } = self.shared;
         let store = self.shared.side(self.side);
         let before = Arc::new(Mutex::new(None));
@@ -148,11 +175,24 @@ impl Write<'_> {
         let store = self.shared.side(self.side);
         if is_membership(self.delta) {
             store.delete(self.key).await?;
+        } else if let Some((gossip, at)) = self.ordering_gossip() {
+            gossip.write(self.key, |store, now| store.delete_mirrored(now, self.key, Some(self.delta), at)).await?;
         } else {
             let removal = Overwrite { seen: self.delta.clone(), with: None };
             overwrite::run(&*store, self.key, &removal, &self.shared.env).await?;
         }
         Err(self.absent())
+    }
+
+    /// Returns the gossip store and the write's original time, if the write goes there with that time.
+    fn ordering_gossip(&self) -> Option<(&GossipClient, i64)> {
+        let at = self.written_at?;
+        Some((self.shared.ordering_gossip(self.side, self.key, Some(self.delta))?, at))
+    }
+
+    /// Returns whether this part of the write needs the key to exist.
+    fn creates(&self, part: &Value) -> bool {
+        self.written_at.is_none() || creates_key(part, self.shared.env.now())
     }
 
     fn absent(&self) -> StoreError {

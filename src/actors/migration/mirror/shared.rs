@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use super::history::HistoryRecorder;
 use super::progress::InventoryState;
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::gossip::client::GossipClient;
 use crate::actors::gossip::propagation::Propagation;
 use crate::actors::gossip::shared::GossipShared;
 use crate::actors::membership::members::Members;
@@ -37,6 +38,8 @@ pub(crate) struct MirrorShared {
     pub(crate) propagation: Option<Arc<Propagation>>,
     /// The gossip store, if it is one of the sides.
     pub(crate) gossip: Option<Arc<GossipShared>>,
+    /// Writes to the gossip store. `None` on an observer.
+    gossip_writer: Option<Arc<GossipClient>>,
     pub(crate) views: watch::Sender<View>,
     /// The time of the last flip.
     pub(crate) flipped_at: Mutex<Option<Instant>>,
@@ -68,6 +71,7 @@ pub(crate) struct MirrorLinks {
     pub(crate) announce: Option<Recipient<SetMeta>>,
     pub(crate) propagation: Option<Arc<Propagation>>,
     pub(crate) gossip: Option<Arc<GossipShared>>,
+    pub(crate) gossip_writer: Option<Arc<GossipClient>>,
 }
 
 impl MirrorShared {
@@ -76,7 +80,7 @@ impl MirrorShared {
         config: MultiConfig,
         codecs: Arc<Codecs>,
         sides: [SharedStore; 2],
-        MirrorLinks { members, announce, propagation, gossip }: MirrorLinks,
+        MirrorLinks { members, announce, propagation, gossip, gossip_writer }: MirrorLinks,
         events: EventHub,
     ) -> Arc<Self> {
         let env = events.env().clone();
@@ -87,6 +91,7 @@ impl MirrorShared {
             announce,
             propagation,
             gossip,
+            gossip_writer,
             views: watch::Sender::new(core.view()),
             flipped_at: Mutex::default(),
             admission: watch::Sender::new(core.admission()),
@@ -177,11 +182,22 @@ impl MirrorShared {
     /// Fails if `side` is gossip and a write of `key` would wait for its catch-up. A timeout would count as an outage of
     /// the whole store, and hold back the mirrored heartbeats.
     pub(super) fn check_caught_up(&self, side: Side, key: &str) -> Result<(), StoreError> {
-        let gossip = self.gossip.as_ref().filter(|_| self.config.name(side) == StoreKind::Memberlist);
+        let gossip = self.gossip.as_ref().filter(|_| self.is_gossip(side));
         if gossip.is_some_and(|gossip| gossip.catch_up.is_far_behind(key)) {
             return Err(StoreError::Aborted(format!("gossip is still catching up on {key:?}")));
         }
         Ok(())
+    }
+
+    /// Returns the writer of the store `side`, if that is gossip and orders the mirrored changes of `key` by their
+    /// original times. `sample` is any value of the key.
+    pub(super) fn ordering_gossip(&self, side: Side, key: &str, sample: Option<&Value>) -> Option<&GossipClient> {
+        let gossip = self.gossip.as_ref().filter(|_| self.is_gossip(side))?;
+        self.gossip_writer.as_deref().filter(|_| gossip.read(|store| store.orders_mirrored(key, sample)))
+    }
+
+    pub(super) fn is_gossip(&self, side: Side) -> bool {
+        self.config.name(side) == StoreKind::Memberlist
     }
 
     /// Like [`Self::read`], within a third of the mirror timeout, which leaves time for the write that depends on it.

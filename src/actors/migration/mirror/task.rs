@@ -9,7 +9,7 @@ use annulus_core::migration::{Record, RecordUpdate, Side, Task, TaskResult};
 use parking_lot::Mutex;
 
 use super::shared::MirrorShared;
-use super::{listing, merge, overwrite};
+use super::{listing, merge, overwrite, removal};
 
 /// Runs `task` on the store `side`, within `limit`. A batch of copies limits each of its steps instead.
 pub(super) async fn run(
@@ -31,15 +31,17 @@ async fn execute(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskRe
         shared.check_caught_up(side, key)?;
     }
     Ok(match task {
-        Task::Merge { key, delta } => merge::send(shared, side, &key, delta).await?,
-        Task::Resend { key, delta, is_old, must_check } => {
-            merge::resend(shared, side, &key, delta, is_old, must_check).await?
+        Task::Merge { key, delta, written_at } => merge::send(shared, side, &key, delta, written_at).await?,
+        Task::Resend { key, delta, written_at, is_old, must_check } => {
+            merge::resend(shared, side, &key, delta, written_at, is_old, must_check).await?
         }
         Task::CopyMany { copies } => TaskResult::Each(merge::copy_many(shared, side, &copies).await),
         Task::Overwrite { key, overwrite } => {
             overwrite::run(store, &key, &overwrite, &shared.env).await?;
             TaskResult::Done
         }
+        Task::Remove { key, removal } => removal::remove(shared, side, &key, &removal).await?,
+        Task::Retract { key, retraction } => removal::retract(shared, side, &key, &retraction).await?,
         Task::Record { key, update } => TaskResult::Value(update_record(store, &key, update).await?),
         Task::Restore { key, value } => {
             if gossip.is_some() {

@@ -55,7 +55,7 @@ pub(super) fn after_delete(value: &Value, latest: Liveness) -> Option<Value> {
 }
 
 /// Returns the latest stamp up to `limit`.
-fn latest_stamp(value: &Value, limit: i64) -> Option<i64> {
+pub(super) fn latest_stamp(value: &Value, limit: i64) -> Option<i64> {
     let mut latest = None;
     value.with_stamps(|stamp| {
         latest = latest.max((stamp <= limit).then_some(stamp));

@@ -127,6 +127,7 @@ impl GossipStore {
                     None => return Ok(()),
                 };
                 self.follow_entry_removals(now, key, &stored, &merged.change);
+                self.report_removed_writes(now, key, &stored, &merged.change);
                 (stored, merged, announced)
             }
             discarded => {

@@ -242,7 +242,11 @@ impl GossipStore {
         if origin != Origin::Local
             && let Some(change) = replaced.as_ref().and_then(|replaced| replaced.own_change_lost_to(liveness))
         {
-            state.outputs.push_back(Output::Discarded { key: name.clone(), change });
+            state.outputs.push_back(Output::Discarded {
+                key: name.clone(),
+                change,
+                removed_at: liveness.delete_time(),
+            });
         }
         if origin != Origin::RemoteQuiet {
             let local = origin == Origin::Local;

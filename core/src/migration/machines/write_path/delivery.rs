@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::retract;
 use crate::clock::Now;
 use crate::kv::StoreError;
 use crate::migration::model::config::side::Side;
 use crate::migration::model::event::MigrationEvent;
 use crate::migration::model::message::{Output, Task, TaskId, TaskResult};
-use crate::migration::model::queued::Work;
-use crate::migration::model::values::is_membership;
+use crate::migration::model::order::{OrderRule, Removal, period_before, time_of};
+use crate::migration::model::queued::{Deletion, Work};
+use crate::migration::model::values::{has_stamps, is_membership};
 use crate::migration::shared::Shared;
 use crate::migration::shared::outbox::Started;
 use crate::migration::shared::requests::batch::Batch;
@@ -25,6 +27,7 @@ struct Attempt {
     side: Side,
     key: Arc<str>,
     is_value: bool,
+    task: Task,
 }
 
 /// A finished attempt to deliver one key's queued writes.
@@ -58,13 +61,15 @@ impl Deliveries {
             loop {
                 let id = TaskId(shared.durable.last_task + 1);
                 let outbox = &mut shared.durable.outbox[side.index()];
-                let Some(Started { key, work, since }) = outbox.start(id, now.mono) else { break };
+                let Some(Started { key, work, written_at, since }) = outbox.start(id, now.mono) else { break };
                 shared.durable.last_task = id.0;
-                let task = task_for(shared, side, key.clone(), work, now.mono.saturating_duration_since(since));
+                let waited = now.mono.saturating_duration_since(since);
+                let task = task_for(shared, side, key.clone(), work, written_at, waited, now);
                 let is_value = match &task {
                     Task::Merge { delta, .. } => !is_membership(delta),
                     task => !matches!(task, Task::Delete { .. }),
                 };
+                self.0.insert(id, Attempt { side, key: key.clone(), is_value, task: task.clone() });
                 if matches!(task, Task::Resend { is_old: false, .. })
                     && shared.durable.outbox[side.index()].copies(&key)
                 {
@@ -72,7 +77,6 @@ impl Deliveries {
                 } else {
                     shared.effects.push_back(Output::Task { id, side, task });
                 }
-                self.0.insert(id, Attempt { side, key, is_value });
 
                 if copies.len() == shared.config.max_batch[side.other().index()] {
                     shared.send(Batch { side, tasks: std::mem::take(&mut copies) });
@@ -90,7 +94,7 @@ impl Deliveries {
         result: &Result<TaskResult, StoreError>,
         now: Now,
     ) -> Option<Delivery> {
-        let Attempt { side, key, is_value } = self.0.remove(&id)?;
+        let Attempt { side, key, is_value, task } = self.0.remove(&id)?;
         let outcome = match result {
             Ok(_) => Outcome::Acknowledged,
             Err(StoreError::Absent { .. }) => Outcome::Gone,
@@ -99,6 +103,9 @@ impl Deliveries {
         let error = if let Outcome::Failed(error) = &outcome { Some(error) } else { None };
         let outbox = &mut shared.durable.outbox[side.index()];
         let flushed = outbox.finished(&key, id, error, now, &mut shared.backoff)?;
+        if let Ok(result) = result {
+            retract::delivered(shared, side, &task, result, now);
+        }
         let store = shared.config.name(side);
         let totals = &mut shared.durable.totals;
         match &outcome {
@@ -126,18 +133,36 @@ impl Deliveries {
 ///
 /// Another node may have removed the entries of a delayed write. Once that removal's tombstone may have expired, only
 /// the store that acknowledged the write can tell, so the write waits for that store. A flip ends the wait.
-fn task_for(shared: &mut Shared, side: Side, key: Arc<str>, work: Work, waited: Duration) -> Task {
-    let is_new = waited < shared.config.retry_min / 2 && !shared.durable.outbox[side.index()].copies(&key);
+fn task_for(
+    shared: &mut Shared,
+    side: Side,
+    key: Arc<str>,
+    work: Work,
+    written_at: Option<i64>,
+    waited: Duration,
+    now: Now,
+) -> Task {
+    let has_copies = shared.durable.outbox[side.index()].copies(&key);
+    let is_new = waited < shared.config.retry_min / 2 && !has_copies;
+    let in_flight = shared.config.in_flight;
+    let is_recent =
+        |at: i64| shared.policy.follows(OrderRule::OriginalTime) && at >= period_before(time_of(now), in_flight).start;
+    let is_plain = matches!(&work, Work::Merge(delta) if !is_membership(delta) && has_stamps(delta)) && !has_copies;
+    let written_at = written_at.filter(|at| is_plain && is_recent(*at));
     match work {
-        Work::Delete(deletion) => deletion.task(key),
-        Work::Merge(delta) if is_membership(&delta) || is_new => Task::Merge { key, delta },
+        Work::Delete(Deletion::Key) => Task::Delete { key },
+        Work::Delete(Deletion::Entries { seen, at }) => {
+            let period = at.filter(|at| is_recent(*at)).map(|at| period_before(at, in_flight));
+            Task::Remove { key, removal: Removal { seen, period } }
+        }
+        Work::Merge(delta) if is_membership(&delta) || is_new => Task::Merge { key, delta, written_at },
         Work::Merge(delta) => {
             let is_old = !shared.config.tombstone_ttl.is_zero() && waited >= shared.config.tombstone_ttl;
             let is_needed = side == shared.durable.primary || shared.carry_over_to == Some(side);
             if is_old && is_needed {
                 shared.event(MigrationEvent::OldWriteSent { store: shared.config.name(side), key: key.to_string() });
             }
-            Task::Resend { key, delta, is_old, must_check: is_old && !is_needed }
+            Task::Resend { key, delta, written_at, is_old, must_check: is_old && !is_needed }
         }
     }
 }

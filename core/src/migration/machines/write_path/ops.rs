@@ -9,8 +9,9 @@ use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::migration::model::config::side::Side;
 use crate::migration::model::message::{OpEffect, OpId, OpKind, OpOutcome, Output};
+use crate::migration::model::order::OrderRule;
 use crate::migration::model::queued::{Deletion, Work};
-use crate::migration::model::values::is_membership;
+use crate::migration::model::values::{has_stamps, is_membership};
 use crate::migration::shared::durable::Intent;
 use crate::migration::shared::outbox::Reason;
 use crate::migration::shared::rejected_writes::should_mirror_after;
@@ -211,13 +212,16 @@ impl Ops {
                 shared.forget_deleted(&key);
                 self.acknowledged(shared, id, side, &key, Work::Delete(Deletion::Key), now);
             }
-            Ok(OpEffect::Removed(seen)) => {
-                shared.forget_deleted(&key);
-                self.acknowledged(shared, id, side, &key, Work::Delete(Deletion::Entries(seen)), now);
-            }
             // The operation changed nothing on the old primary. The new primary may hold another value, so rerun it
             // there.
-            Ok(OpEffect::Unchanged) if !at_primary => self.run(shared, id, now),
+            Ok(OpEffect::Unchanged | OpEffect::Removed { seen: None, .. }) if !at_primary => self.run(shared, id, now),
+            Ok(OpEffect::Removed { seen: None, .. }) if !shared.policy.follows(OrderRule::MirrorAbsent) => {
+                self.reply(shared, id, OpOutcome::Done);
+            }
+            Ok(OpEffect::Removed { seen, at }) => {
+                shared.forget_deleted(&key);
+                self.acknowledged(shared, id, side, &key, Work::Delete(Deletion::Entries { seen, at: Some(at) }), now);
+            }
             Ok(OpEffect::Unchanged) => {
                 match intent {
                     Some(intent) if !is_membership(&intent.delta) => outcome_unknown(shared, &intent, now),
@@ -414,11 +418,12 @@ impl Ops {
     }
 }
 
-/// Mirrors a change that the gossip store has made outside an operation.
-pub(crate) fn amended(shared: &mut Shared, key: &Arc<str>, delta: &Value, now: Now) {
-    let other = shared.other();
-    if shared.primary_name() == StoreKind::Memberlist && shared.mirrors_to(other) {
-        shared.enqueue(other, key, delta, Reason::Owed, now);
+/// Mirrors the removal of entries that `side` lacked. Their writes may still be on the way there.
+pub(crate) fn amended(shared: &mut Shared, key: &Arc<str>, side: Side, delta: &Value, now: Now) {
+    // A central store has stored nothing, and without stamps it is unknown which writes the removal follows.
+    let is_owed = shared.config.name(side) == StoreKind::Memberlist || has_stamps(delta);
+    if is_owed && shared.mirrors_to(side.other()) && shared.policy.follows(OrderRule::MirrorAbsent) {
+        shared.enqueue(side.other(), key, delta, Reason::Owed, now);
     }
 }
 
@@ -436,7 +441,7 @@ pub(crate) fn outcome_unknown(shared: &mut Shared, intent: &Intent, now: Now) {
     }
     let change = match (deletes, is_membership(&delta)) {
         (true, true) => Work::Delete(Deletion::Key),
-        (true, false) => Work::Delete(Deletion::Entries(delta)),
+        (true, false) => Work::Delete(Deletion::of(delta)),
         (false, false) => Work::Merge(delta),
         (false, true) => {
             shared.enqueue(side.other(), &key, &delta, Reason::Owed, now);

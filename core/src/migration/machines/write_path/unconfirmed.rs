@@ -109,11 +109,11 @@ pub(crate) fn on_result(shared: &mut Shared, key: &Arc<str>, result: &Result<Tas
 /// Moves the part of `change` that the store's value `found` confirms to the outbox.
 fn mirror_applied(shared: &mut Shared, key: &Arc<str>, change: &mut Unconfirmed, found: Option<&Value>, now: Now) {
     let other = change.side.other();
-    if let Some(Deletion::Entries(seen)) = &change.deleted
+    if let Some(Deletion::Entries { seen: Some(seen), .. }) = &change.deleted
         && let Some(gone) = Difference::between(found, Some(seen), now).extra
     {
-        change.deleted = minus(Some(seen), Some(&gone), now).map(Deletion::Entries);
-        shared.enqueue_delete(other, key, Deletion::Entries(gone), now);
+        change.deleted = minus(Some(seen), Some(&gone), now).map(Deletion::of);
+        shared.enqueue_delete(other, key, Deletion::of(gone), now);
     }
     // A write that a tombstone has superseded is covered too, but must not be sent.
     let applied = within(change.written.as_ref(), found, now).and_then(|applied| still_valid(&applied, found, now));

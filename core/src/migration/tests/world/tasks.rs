@@ -55,7 +55,7 @@ impl World {
                 }
                 TaskResult::Done
             }
-            Task::Merge { key, delta } => {
+            Task::Merge { key, delta, .. } => {
                 self.mirror_write(node, side, &key, Map::of(&delta));
                 TaskResult::Done
             }

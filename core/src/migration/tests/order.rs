@@ -1,0 +1,83 @@
+//! Checks the [rules for order](crate::migration::order) on three nodes that flip back and forth.
+//!
+//! One client changes one key through any node, and waits for each response. The nodes run real cores and real gossip
+//! stores. Every request and every broadcast takes its own random time.
+
+mod actor;
+mod fleet;
+
+use std::collections::BTreeMap;
+
+use rand::RngExt as _;
+
+use self::fleet::{Change, Fleet};
+use crate::kv::StoreKind;
+use crate::migration::order::OrderRule;
+use crate::test_support::seeds::{repetitions, replayed, seeds};
+
+const CHANGES: u8 = 8;
+
+/// Returns a description of the first copy that lacks the last change of an entry, or has outlived the last delete.
+fn run(seed: u64, second: StoreKind, without: Option<OrderRule>) -> Result<(), String> {
+    let mut fleet = Fleet::new(seed, second, without);
+    let mut expected = BTreeMap::new();
+    let mut is_deleted = true;
+    for number in 0..CHANGES {
+        if number == 0 || fleet.random(|rng| rng.random_bool(0.2)) {
+            fleet.flip_any();
+        }
+        let name = if fleet.random(|rng| rng.random_bool(0.7)) { "a" } else { "b" };
+        let change = match fleet.random(|rng| rng.random_range(0..4)) {
+            0 => Change::Delete,
+            1 => Change::Remove(name),
+            _ => Change::Put(name, number),
+        };
+        match change {
+            Change::Put(name, number) => _ = expected.insert(name.to_owned(), number),
+            Change::Remove(name) => _ = expected.remove(name),
+            Change::Delete => expected.clear(),
+        }
+        is_deleted = matches!(change, Change::Delete) || (is_deleted && matches!(change, Change::Remove(_)));
+        fleet.request(change);
+    }
+
+    fleet.settle();
+    for (copy, found) in fleet.copies() {
+        if found.clone().unwrap_or_default() != expected || (is_deleted && found.is_some()) {
+            return Err(format!("{copy} has {found:?} instead of {expected:?}\n{}", fleet.log()));
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn the_later_of_two_plain_changes_wins_in_both_stores() {
+    for seed in seeds(0..repetitions(60, 100_000)) {
+        for second in [StoreKind::Memberlist, StoreKind::Etcd] {
+            run(seed, second, None).unwrap_or_else(|fault| panic!("with {second}, {fault}"));
+        }
+    }
+}
+
+/// In these seeds, a late write is covered by a newer version when its writer checks it.
+#[test]
+fn a_late_write_is_retracted_although_a_newer_version_covered_it() {
+    assert_eq!(run(174, StoreKind::Etcd, None), Ok(()));
+    assert_eq!(run(2782, StoreKind::Memberlist, None), Ok(()));
+}
+
+#[test]
+fn each_rule_is_needed() {
+    let rules = [
+        (OrderRule::MirrorAbsent, StoreKind::Memberlist),
+        (OrderRule::MirrorAbsent, StoreKind::Etcd),
+        (OrderRule::OriginalTime, StoreKind::Memberlist),
+        (OrderRule::OriginalTime, StoreKind::Etcd),
+        (OrderRule::WriterRetracts, StoreKind::Memberlist),
+        (OrderRule::WriterRetracts, StoreKind::Etcd),
+        (OrderRule::RemoverRetracts, StoreKind::Etcd),
+    ];
+    for (rule, second) in rules.into_iter().filter(|_| replayed().is_none()) {
+        assert!((0..2000).any(|seed| run(seed, second, Some(rule)).is_err()), "{rule:?} is not needed with {second}");
+    }
+}

@@ -1,0 +1,138 @@
+//! Tests when a core retracts entries, and how retractions meet flips, restarts and failed stores.
+
+use super::super::order::time_of;
+use super::super::*;
+use super::rules::Harness;
+use super::world::{millis, secs, to};
+use crate::kv::{Counter, LwwSet, StoreError, StoreKind, Value, Writer};
+
+/// Returns a mirroring node whose backfill has nothing to do.
+fn node(primary: StoreKind, secondary: StoreKind) -> Harness {
+    Harness::with(MultiConfig {
+        primary: primary.into(),
+        secondary: secondary.into(),
+        mirror_enabled: true,
+        prefixes: Vec::new(),
+        ..MultiConfig::default()
+    })
+}
+
+fn counter() -> Value {
+    let mut counter = Counter::default();
+    counter.increment(&Writer::new("w"), 1);
+    Value::new(counter)
+}
+
+fn set(node: &Harness) -> Value {
+    let mut set = LwwSet::new();
+    set.insert(node.now, "member");
+    Value::new(set)
+}
+
+fn discard(node: &mut Harness, change: Value) {
+    node.wait(millis(1));
+    node.input(Input::Discarded { key: "k".into(), change, removed_at: time_of(node.now) });
+}
+
+/// Returns the retraction that the last input has started.
+fn started(node: &Harness) -> Option<TaskId> {
+    node.tasks().into_iter().find(|(.., task)| matches!(task, Task::Retract { .. })).map(|(id, ..)| id)
+}
+
+#[test]
+fn a_discarded_write_is_retracted_twice_while_all_nodes_read_gossip_even_after_an_actor_restart() {
+    let mut node = node(StoreKind::Memberlist, StoreKind::Consul);
+    discard(&mut node, counter());
+    node.restart_actor();
+    assert_eq!(started(&node), None);
+    for pause in [secs(4), secs(7)] {
+        node.wait(pause);
+        node.task_done(started(&node).unwrap(), Ok(TaskResult::Done));
+    }
+    node.wait(secs(100));
+    assert_eq!(started(&node), None);
+}
+
+#[test]
+fn a_flip_and_a_shutdown_run_the_waiting_retractions_first() {
+    for input in [Input::RuntimeLoaded(to(StoreKind::Consul)), Input::Shutdown { drain: secs(5) }] {
+        let mut node = node(StoreKind::Memberlist, StoreKind::Consul);
+        let has_ended = |node: &Harness| {
+            node.view().primary == Side::B || node.out.iter().any(|one| matches!(one, Output::Drained))
+        };
+        discard(&mut node, counter());
+        node.input(input);
+        assert!(!has_ended(&node));
+        node.task_done(started(&node).unwrap(), Ok(TaskResult::Done));
+        assert!(has_ended(&node));
+        node.wait(secs(100));
+        assert_eq!(started(&node), None);
+    }
+}
+
+#[test]
+fn a_retraction_does_not_block_a_flip_from_a_failed_store() {
+    let mut node = node(StoreKind::Consul, StoreKind::Memberlist);
+    node.op(OpKind::Delete);
+    node.done(Side::A, Ok(OpEffect::Removed { seen: Some(counter()), at: time_of(node.now) }));
+    node.task_done(node.tasks()[0].0, Ok(TaskResult::Value(None)));
+    assert!(node.core.gates(node.now + secs(3)).iter().any(|gate| gate.name == "outbox" && gate.open));
+
+    node.runtime(to(StoreKind::Memberlist));
+    node.task_done(started(&node).unwrap(), Err(StoreError::Aborted("Consul is down".into())));
+    assert_eq!(node.view().primary, Side::B);
+}
+
+#[test]
+fn a_write_is_not_checked_against_a_central_store_that_has_failed_since() {
+    let mut node = node(StoreKind::Consul, StoreKind::Etcd);
+    node.op(OpKind::Cas);
+    node.done(Side::A, Ok(OpEffect::Written(set(&node))));
+    node.task_done(node.tasks()[0].0, Ok(TaskResult::Created));
+    node.task_done(started(&node).unwrap(), Err(StoreError::Aborted("Consul is down".into())));
+    node.wait(secs(100));
+    assert_eq!(started(&node), None);
+}
+
+#[test]
+fn gossip_does_not_overrule_a_write_that_a_central_primary_has_accepted() {
+    let mut node = node(StoreKind::Consul, StoreKind::Memberlist);
+    let written = set(&node);
+    discard(&mut node, written);
+    assert_eq!(started(&node), None);
+    node.wait(secs(100));
+    assert_eq!(started(&node), None);
+}
+
+#[test]
+fn a_mirrored_delete_spares_imports_and_later_writes() {
+    let mut node = node(StoreKind::Consul, StoreKind::Etcd);
+    let mut found = LwwSet::new();
+    found.insert(node.now, "imported");
+    node.wait(secs(60));
+    found.insert(node.now, "crossed");
+    node.wait(millis(1));
+    found.insert(node.now + millis(1), "later");
+
+    node.op(OpKind::Delete);
+    node.done(Side::A, Ok(OpEffect::Removed { seen: None, at: time_of(node.now) }));
+    let [(_, Side::B, Task::Remove { removal, .. })] = &node.tasks()[..] else { panic!("{:?}", node.out) };
+    assert_eq!(removal.missed(Some(&Value::new(found)), node.now).unwrap().content(), ["crossed"]);
+}
+
+#[test]
+fn a_remover_retracts_older_versions_from_its_primary_but_not_an_import_of_those_that_it_deleted() {
+    let mut node = node(StoreKind::Consul, StoreKind::Etcd);
+    let older = set(&node);
+    node.wait(millis(1));
+    let deleted = set(&node);
+    node.wait(millis(1));
+    node.op(OpKind::Delete);
+    node.done(Side::A, Ok(OpEffect::Removed { seen: Some(deleted.clone()), at: time_of(node.now) }));
+    node.task_done(node.tasks()[0].0, Ok(TaskResult::Done));
+
+    let [(_, Side::A, Task::Retract { retraction, .. })] = &node.tasks()[..] else { panic!("{:?}", node.out) };
+    assert!(retraction.only_if_split);
+    assert!(retraction.overwrite(None, &older, node.now).is_some());
+    assert!(retraction.overwrite(None, &deleted, node.now).is_none());
+}
