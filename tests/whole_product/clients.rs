@@ -57,9 +57,8 @@ impl Client {
         let call = oracle.end(&self.node, call);
         let answer = match result {
             Ok(true) => Answer::Acknowledged,
-            // Gossip must also remove an entry that has not reached this node yet.
-            Ok(false) if is_plain(key) && call.stores == [StoreKind::Memberlist; 2] => Answer::Acknowledged,
-            Ok(false) if is_plain(key) && call.used_gossip() => Answer::None,
+            // The removal must also cover an entry that has not reached this node or its primary yet.
+            Ok(false) if is_plain(key) => Answer::Acknowledged,
             Ok(false) => Answer::NothingToRemove,
             Err(error) => {
                 self.failed(&mut oracle, key, &call, &error.to_string());

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulus::kv::{StoreKind, StoreName, Writer};
 
-use crate::values::Entries;
+use crate::values::{Entries, is_plain};
 
 /// The time in which a change reaches every node and both stores if there is no fault.
 pub(crate) const TRANSIT: Duration = Duration::from_secs(2);
@@ -122,14 +122,24 @@ impl History {
         })
     }
 
+    /// Returns whether two changes are plain and did not overlap, by any clock, while both stores were healthy. The
+    /// later one must then win.
+    pub(crate) fn are_ordered(&self, key: &str, one: &Call, other: &Call) -> bool {
+        let (first, second) = if one.time.start <= other.time.start { (one, other) } else { (other, one) };
+        is_plain(key)
+            && first.time.end + self.skew < second.time.start
+            && !self.has_fault(&(first.time.start..second.time.end + TRANSIT))
+    }
+
     /// Returns whether `write` is one side of a race between a delete and another node's change, which happened after
-    /// the flip gate had begun and which no gate has examined since.
+    /// the flip gate had begun and which no gate has examined since. A race of ordered changes ends by itself.
     pub(crate) fn in_delete_race(&self, key: &str, write: &Write, now: Duration) -> bool {
         self.rivals(key, write).any(|rival| {
             let end = self.transit(&write.call).end.max(self.transit(&rival.call).end);
             [write, rival].iter().any(|one| one.change == Change::Delete)
                 && self.first_flip.is_some_and(|began| began <= end)
                 && !self.gate_between(end, now)
+                && (now <= end || !self.are_ordered(key, &write.call, &rival.call))
         })
     }
 }

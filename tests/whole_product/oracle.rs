@@ -21,7 +21,8 @@ pub(crate) type SharedOracle = Arc<Mutex<Oracle>>;
 enum Exemption {
     /// The change is still on its way between two members. Without a fault, a plain change does not depend on that.
     GossipInTransit,
-    /// The change went to the other store, and has not been mirrored yet.
+    /// The change went to the other store, and has not been mirrored yet. Without a fault, a plain change does not
+    /// depend on that, but a read can briefly see the write that a removal has crossed.
     NotMirroredYet,
     /// A lagging replica of the server answered the read.
     StaleRead,
@@ -79,10 +80,12 @@ impl Exemption {
                 may_miss && later.used_gossip() && call.used_gossip() && elsewhere && now <= transit.end
             }
             Self::NotMirroredYet => {
-                !call.shares_store(later)
-                    && now <= transit.end
+                let has_crossed = |rival: &Write| !rival.call.shares_store(call);
+                let is_crossed = is_read && removes && is_plain(key) && history.rivals(key, write).any(has_crossed);
+                let is_unmirrored = !call.shares_store(later)
                     && (elsewhere || history.has_fault(&transit))
-                    && unexamined(call.time.end)
+                    && (is_read || !history.are_ordered(key, call, later));
+                (is_unmirrored || is_crossed) && now <= transit.end && unexamined(call.time.end)
             }
             Self::StaleRead => {
                 let lags = |stale| overlap(stale, &later.time) && overlap(stale, &transit);
