@@ -51,7 +51,7 @@ jobs:
           first=$((1000000 + GITHUB_RUN_NUMBER * 200))
           export ANNULUS_SEED="$first..$((first + 200))"
           echo "ANNULUS_SEED=$ANNULUS_SEED"
-          scripts/soak product rooms
+          scripts/soak product ordinary rooms
 
   oldest-rust:
     name: promised Rust version

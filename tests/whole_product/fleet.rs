@@ -43,9 +43,28 @@ pub(crate) enum Neighbour {
     SharedNamespace,
 }
 
+/// The test that a fleet runs.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Subject {
+    /// Clients that race, beside shard tables and watches. The operator may resolve keys.
+    Everything,
+    /// Only the clients of [`crate::ordinary`]. Pages have their default size, and no key may need a decision.
+    OrdinaryOperation,
+}
+
+/// The timers of gossip.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Timers {
+    /// Rare gossip rounds and early expiry of tombstones, which save processor time.
+    Cheap,
+    Default,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setup {
     pub(crate) seed: u64,
+    pub(crate) subject: Subject,
+    pub(crate) timers: Timers,
     pub(crate) old: StoreName,
     pub(crate) new: StoreName,
     pub(crate) method: Method,
@@ -73,6 +92,8 @@ impl Setup {
         };
         Self {
             seed,
+            subject: Subject::Everything,
+            timers: Timers::Cheap,
             old,
             new,
             method,
@@ -82,6 +103,11 @@ impl Setup {
             unregister: rng.random(),
             durable: rng.random_bool(0.6),
         }
+    }
+
+    /// Like [`Setup::of`], without faults and without a second cluster.
+    pub(crate) fn ordinary(seed: u64) -> Self {
+        Self { subject: Subject::OrdinaryOperation, neighbour: None, faults: false, ..Self::of(seed) }
     }
 }
 
@@ -198,13 +224,17 @@ fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number:
     ring.min_ready_duration = Duration::ZERO;
     ring.unregister_on_shutdown = setup.unregister;
     let gossip = &mut config.memberlist;
-    gossip.left_ingesters_timeout = TOMBSTONE_LIFETIME;
-    gossip.obsolete_entries_timeout = TOMBSTONE_LIFETIME;
-    gossip.gossip_interval = Some(SECOND);
-    gossip.probe_interval = Some(5 * SECOND);
-    gossip.pull_push_interval = Some(15 * SECOND);
-    // A page holds one or two keys, and push/pull carries no values.
-    gossip.page_size = ByteSize(256);
+    if setup.timers == Timers::Cheap {
+        gossip.left_ingesters_timeout = TOMBSTONE_LIFETIME;
+        gossip.obsolete_entries_timeout = TOMBSTONE_LIFETIME;
+        gossip.gossip_interval = Some(SECOND);
+        gossip.probe_interval = Some(5 * SECOND);
+        gossip.pull_push_interval = Some(15 * SECOND);
+    }
+    if setup.subject == Subject::Everything {
+        // A page holds one or two keys, and push/pull carries no values.
+        gossip.page_size = ByteSize(256);
+    }
     gossip.ready_without_seeds = ReadyWithoutSeeds::Always;
     config.kv.lease_stores = LEASE_STORES.map(str::to_owned).into();
     match stores {

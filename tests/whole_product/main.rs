@@ -11,6 +11,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod afterwards;
+mod balancer;
+mod batch;
 mod clients;
 mod departures;
 mod faults;
@@ -19,6 +21,7 @@ mod history;
 mod messages;
 mod operator;
 mod oracle;
+mod ordinary;
 mod power_cut;
 mod real_servers;
 mod replay;
@@ -32,13 +35,9 @@ mod values;
 mod verdict;
 mod world;
 
-use std::collections::BTreeMap;
-use std::panic::catch_unwind;
 use std::time::Duration;
 
-use annulus_core::test_support::seeds::replayed;
-use parking_lot::Mutex;
-
+use crate::batch::Outcome;
 use crate::fleet::Setup;
 use crate::world::World;
 
@@ -144,27 +143,16 @@ fn check_migration(seed: u64) {
 }
 
 fn check_all_phases(seed: u64) {
-    let (_, passed) = run(seed);
-    assert!(passed);
+    assert!(run(seed).passed);
 }
 
-/// Returns the oracle's counts, and whether the seed passed.
-fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
-    let setup = Setup::of(seed);
-    let mut world = World::start(setup);
+fn run(seed: u64) -> Outcome {
+    let mut world = World::start(Setup::of(seed));
     let result = operator::migrate(&mut world)
         .and_then(|()| afterwards::run(&mut world))
         .and_then(|()| restarts::run(&mut world))
         .and_then(|nodes| power_cut::run(&mut world, nodes));
-    let mut oracle = world.oracle.lock();
-    if replayed().is_some_and(|seeds| seeds.count() == 1) {
-        println!("{setup:?}\n{}", oracle.report());
-    }
-    if let Err(error) = &result {
-        println!("seed {seed} ({} to {}, {:?}): {error}", setup.old, setup.new, setup.method);
-    }
-    oracle.counts.insert("virtual seconds".into(), world.fleet.cluster.elapsed().as_secs() as usize);
-    (oracle.counts.clone(), result.is_ok())
+    Outcome::report(&world, &result)
 }
 
 mod slow {
@@ -172,32 +160,7 @@ mod slow {
 
     #[test]
     fn seeded_migrations_keep_what_clients_were_told() {
-        let waiting = Mutex::new(replayed().unwrap_or(0..18));
-        let failed = Mutex::new(Vec::new());
-        let totals = Mutex::new(BTreeMap::<String, (usize, usize)>::new());
-        let work = || {
-            for seed in std::iter::from_fn(|| waiting.lock().next()) {
-                let (counts, passed) = catch_unwind(|| run(seed)).unwrap_or_else(|_| {
-                    println!("seed {seed} panicked");
-                    (BTreeMap::new(), false)
-                });
-                failed.lock().extend((!passed).then_some(seed));
-                let mut totals = totals.lock();
-                for (what, count) in counts {
-                    let total = totals.entry(what).or_default();
-                    *total = (total.0 + count, total.1 + usize::from(count > 0));
-                }
-            }
-        };
-        std::thread::scope(|scope| {
-            scope.spawn(work);
-            work();
-        });
-        for (what, (count, seeds)) in totals.into_inner() {
-            println!("{count:>9} in {seeds:>4} seeds  {what}");
-        }
-        let failed = failed.into_inner();
-        assert!(failed.is_empty(), "{} seeds failed; replay one with ANNULUS_SEED: {failed:?}", failed.len());
+        batch::check(0..18, run);
     }
 
     #[test]

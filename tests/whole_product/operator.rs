@@ -9,7 +9,7 @@ use anyhow::{Result, bail};
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 
-use crate::fleet::{Method, NODES, Neighbour, Setup, Stores, TOMBSTONE_LIFETIME};
+use crate::fleet::{Method, NODES, Neighbour, Setup, Stores, Subject, TOMBSTONE_LIFETIME};
 use crate::history::{Change, RECOVERY, TRANSIT};
 use crate::power_cut::Image;
 use crate::values::{COUNTER, Entries};
@@ -116,7 +116,7 @@ pub(crate) fn edit_file(world: &World, number: usize, mirror: bool, primary: Sto
     world.note(format!("node-{number} gets {text}"));
 }
 
-fn edit_files(world: &mut World, mirror: bool, primary: StoreName) -> Result<()> {
+pub(crate) fn edit_files(world: &mut World, mirror: bool, primary: StoreName) -> Result<()> {
     each_node(world, |world, number| {
         edit_file(world, number, mirror, primary);
         world.tick()
@@ -329,6 +329,10 @@ fn decide(world: &mut World, keys: &[String]) -> Result<()> {
     world.pass(2 * TRANSIT)?;
     let still_differ = differences(world)?.unwrap_or_default();
     for key in keys.iter().filter(|key| still_differ.contains(*key)) {
+        if world.setup.subject == Subject::OrdinaryOperation {
+            world.tell(|oracle| oracle.fail(key, "the stores keep differing, so the operator must resolve the key"));
+            return world.oracle.lock().verdict();
+        }
         let after_restore = world.tell(|oracle| oracle.question(key));
         let discards = world.rng.random_bool(0.3) && !key.starts_with(COUNTER);
         let number = world.rng.random_range(0..NODES);

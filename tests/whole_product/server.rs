@@ -20,6 +20,13 @@ pub(crate) struct Data {
     version: u64,
 }
 
+impl Data {
+    /// Returns the stored bytes of every key.
+    pub(crate) fn bytes(&self) -> BTreeMap<String, Vec<u8>> {
+        self.values.iter().map(|(key, stored)| (key.clone(), stored.value.clone())).collect()
+    }
+}
+
 /// A server's current faults.
 #[derive(Default)]
 pub(crate) struct Trouble {
@@ -40,6 +47,8 @@ pub(crate) struct Server {
     pub(crate) data: Data,
     pub(crate) trouble: Trouble,
     pub(crate) destroyed: bool,
+    /// The time that a slow link adds to each request, by node.
+    pub(crate) slow_links: BTreeMap<usize, Duration>,
     /// Called with the node, key and value of each change.
     pub(crate) trace: Option<Trace>,
     subscribers: Vec<(String, mpsc::UnboundedSender<String>)>,
@@ -50,9 +59,11 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) fn shared(seed: u64) -> Arc<Mutex<Self>> {
         let mut rng = StdRng::seed_from_u64(seed);
-        let (data, trouble, subscribers) = Default::default();
+        let (data, trouble, slow_links, subscribers) = Default::default();
         let max_latency_ms = if rng.random_bool(0.5) { 4 } else { 60 };
-        Arc::new(Mutex::new(Self { data, trouble, destroyed: false, trace: None, subscribers, max_latency_ms, rng }))
+        let server =
+            Self { data, trouble, destroyed: false, slow_links, trace: None, subscribers, max_latency_ms, rng };
+        Arc::new(Mutex::new(server))
     }
 
     /// Replaces all data, which also ends the subscriptions.
@@ -93,8 +104,9 @@ impl Link {
     fn call<'a, T: Send + 'a>(&'a self, request: impl FnOnce(&mut Server) -> T + Send + 'a) -> BackendFuture<'a, T> {
         Box::pin(async move {
             let (latency, is_reply_late, is_reply_lost) = {
-                let Server { rng, max_latency_ms, trouble, .. } = &mut *self.server.lock();
-                let latency = Duration::from_millis(rng.random_range(1..=*max_latency_ms));
+                let Server { rng, max_latency_ms, trouble, slow_links, .. } = &mut *self.server.lock();
+                let link_delay = slow_links.get(&self.node).copied().unwrap_or_default();
+                let latency = link_delay + Duration::from_millis(rng.random_range(1..=*max_latency_ms));
                 (latency, rng.random_bool(0.5), trouble.lossy_to.contains(&self.node) && rng.random_bool(0.5))
             };
             // Delay either the request or the reply, which halves the number of timers.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
 use annulus::clock::Now;
-use annulus::kv::{Counter, LwwMap, LwwRegister, LwwSet, MergeMap, Mergeable, StoreError};
+use annulus::kv::{Counter, LwwMap, LwwRegister, LwwSet, MergeMap, Mergeable, StoreError, Value};
 use annulus::{JSON_PREFIX, Node, NodeBuilder};
 use futures_util::StreamExt as _;
 use futures_util::future::LocalBoxFuture;
@@ -51,6 +51,7 @@ type Reply<'a, T> = LocalBoxFuture<'a, Result<T, StoreError>>;
 pub(crate) trait ValueType {
     fn prefix(&self) -> &'static str;
     fn register(&self, builder: NodeBuilder) -> NodeBuilder;
+    fn entries(&self, value: &Value) -> Entries;
     fn get<'a>(&'a self, node: &'a Node, key: &'a str) -> Reply<'a, Entries>;
     /// Puts an entry, or removes it for `None`. Returns `false` if there was nothing to remove.
     fn set<'a>(&'a self, node: &'a Node, key: &'a str, name: &'a str, number: Option<u64>) -> Reply<'a, bool>;
@@ -66,6 +67,10 @@ impl<T: Numbers> ValueType for Under<T> {
 
     fn register(&self, builder: NodeBuilder) -> NodeBuilder {
         builder.values::<T>(self.0)
+    }
+
+    fn entries(&self, value: &Value) -> Entries {
+        value.downcast_ref::<T>().unwrap().entries()
     }
 
     fn get<'a>(&'a self, node: &'a Node, key: &'a str) -> Reply<'a, Entries> {

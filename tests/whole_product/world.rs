@@ -11,9 +11,10 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinHandle;
 
 use crate::SECOND;
+use crate::balancer::Balancer;
 use crate::clients::{Client, Workload};
 use crate::faults::{self, Faults};
-use crate::fleet::{Fleet, LEASE_STORES, NEIGHBOUR, NODES, Neighbour, Setup, Stores};
+use crate::fleet::{Fleet, LEASE_STORES, NEIGHBOUR, NODES, Neighbour, Setup, Stores, Subject};
 use crate::history::{Change, RECOVERY, TRANSIT};
 use crate::messages::{Messages, table_of};
 use crate::oracle::{Oracle, SharedOracle};
@@ -32,6 +33,8 @@ pub(crate) struct World {
     pub(crate) faults: Faults,
     /// `None` while the clients rest.
     pub(crate) workload: Option<Workload>,
+    /// Routes the requests of ordinary operation. It has no nodes in other tests.
+    pub(crate) balancer: Balancer,
     /// The client of the second cluster, which has an oracle of its own.
     neighbour: Option<Client>,
     /// The running requests and watches, by node.
@@ -53,16 +56,18 @@ impl World {
         let new_oracle = || fleet.cluster.run(async { Oracle::shared() });
         let neighbour =
             setup.neighbour.map(|_| Client { node: fleet.cluster.node(NEIGHBOUR).clone(), oracle: new_oracle() });
+        let has_everything = setup.subject == Subject::Everything;
         let mut world = Self {
             setup,
             oracle: new_oracle(),
-            leased: (setup.seed % 5 == 2).then(|| Table::new(&fleet.cluster, Kind::Moving)),
+            leased: (has_everything && setup.seed % 5 == 2).then(|| Table::new(&fleet.cluster, Kind::Moving)),
             before_rollback: None,
             next_lease_move: Duration::ZERO,
             fleet,
             rng: StdRng::seed_from_u64(!setup.seed),
             faults: Faults::default(),
-            workload: Some(Workload::new(setup.seed)),
+            workload: has_everything.then(|| Workload::new(setup.seed)),
+            balancer: Balancer::default(),
             neighbour,
             requests: Default::default(),
             watches: Default::default(),
@@ -72,7 +77,9 @@ impl World {
         };
         world.trace_servers();
         (0..NODES).for_each(|number| world.start_service(number));
-        world.messages.balance_and_pause(&world.fleet.cluster);
+        if has_everything {
+            world.messages.balance_and_pause(&world.fleet.cluster);
+        }
         world.fleet.cluster.advance(RECOVERY);
         world
     }
@@ -245,6 +252,7 @@ impl World {
         for request in std::mem::take(&mut self.requests[number]) {
             self.fleet.cluster.run(async { tokio::time::timeout(PATIENCE, request).await })??;
         }
+        self.fleet.cluster.run(self.balancer.drain(number));
         let node = self.node(number).clone();
         let unfinished = self.fleet.cluster.leave(number);
         if !unfinished.is_empty() {
@@ -267,8 +275,12 @@ impl World {
         self.start_service(number);
     }
 
-    /// Starts a node's shard tables, and its watch of one value type.
+    /// Starts a node's shard tables and its watch of one value type. In ordinary operation, only registers the node with
+    /// the load balancer.
     fn start_service(&mut self, number: usize) {
+        if self.setup.subject == Subject::OrdinaryOperation {
+            return self.balancer.add(number, self.node(number));
+        }
         self.fleet.cluster.spawn(number, self.messages.serve(self.node(number), &self.oracle));
         self.leased.iter().for_each(|table| table.start(&self.fleet.cluster, number));
         let watch = self.client(number).watch(*TYPES.choose(&mut self.rng).unwrap(), 20 * SECOND);
@@ -279,7 +291,7 @@ impl World {
     /// Checks that the owners in the ring and in the shard table are the same whenever the fleet has settled.
     fn check_owners(&mut self) -> Result<()> {
         let now = self.now();
-        if now < self.next_owner_check || !self.is_calm() {
+        if self.setup.subject == Subject::OrdinaryOperation || now < self.next_owner_check || !self.is_calm() {
             return Ok(());
         }
         self.next_owner_check = now + 10 * SECOND;
