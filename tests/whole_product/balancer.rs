@@ -6,8 +6,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use annulus::Node;
-use rand::rngs::StdRng;
-use rand::seq::IteratorRandom as _;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 /// The node of one request. The node does not stop until the route is dropped.
@@ -29,10 +27,10 @@ impl Balancer {
         drop(node.write().await);
     }
 
-    /// Returns a route to a random node, or `None` if no node is ready.
-    pub(crate) fn route(&self, rng: &mut StdRng) -> Option<Route> {
+    /// Returns a route to each node that is ready.
+    pub(crate) fn routes(&self) -> Vec<Route> {
         let nodes = self.nodes.borrow();
         let routes = nodes.values().filter_map(|node| node.clone().try_read_owned().ok());
-        routes.filter(|node| node.ready().is_ok()).choose(rng)
+        routes.filter(|node| node.ready().is_ok()).collect()
     }
 }

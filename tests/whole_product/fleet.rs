@@ -70,6 +70,8 @@ pub(crate) struct Setup {
     pub(crate) method: Method,
     pub(crate) neighbour: Option<Neighbour>,
     pub(crate) faults: bool,
+    /// Whether the operator sometimes pauses between two actions.
+    pub(crate) pauses: bool,
     data_dir: bool,
     unregister: bool,
     /// Whether gossip is durable from the start.
@@ -99,6 +101,7 @@ impl Setup {
             method,
             neighbour,
             faults: seed % 2 == 1,
+            pauses: true,
             data_dir: rng.random(),
             unregister: rng.random(),
             durable: rng.random_bool(0.6),

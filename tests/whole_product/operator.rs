@@ -84,6 +84,7 @@ fn maybe_replace_node(world: &mut World) -> Result<()> {
 /// Waits for anything from no time to many tombstone lifetimes.
 fn pause(world: &mut World) -> Result<()> {
     let time = match world.rng.random_range(0..100) {
+        _ if !world.setup.pauses => return Ok(()),
         0..50 => return Ok(()),
         50..88 => SECOND * world.rng.random_range(1..15),
         88..99 => TOMBSTONE_LIFETIME + SECOND * world.rng.random_range(0..70),

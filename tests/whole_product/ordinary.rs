@@ -23,15 +23,15 @@ use crate::batch::{self, Outcome};
 
 fn run(seed: u64, scale: Scale) -> Outcome {
     let plan = Plan::draw(seed, scale);
-    let mut team = Team::start(plan.setup);
-    team.start_clients();
+    let mut team = Team::start(plan.setup, plan.text_length);
+    team.start_clients(plan.clients);
     let result = team.take(&plan.steps).and_then(|()| team.settle_and_check());
     Outcome::report(&team.world, &result)
 }
 
 #[test]
 fn a_fleet_with_few_keys_keeps_the_last_change_to_each_entry() {
-    batch::check(0..18, |seed| run(seed, Scale::Small));
+    batch::check(0..6, |seed| run(seed, Scale::Small));
 }
 
 mod slow {

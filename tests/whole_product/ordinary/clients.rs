@@ -11,12 +11,12 @@ use annulus::Node;
 use anyhow::{Context as _, Result};
 use futures_util::{StreamExt as _, stream};
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom as _;
+use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::ledger::{Change, Ledger, RAW_ENTRY};
-use super::requests::{self, KEYS_PER_IMPORT, RAW};
+use super::requests::{self, KEYS_PER_IMPORT, RAW, RECORDS};
 use crate::balancer::{Balancer, Route};
 use crate::oracle::SharedOracle;
 use crate::values::{REGISTER, SET, TYPES, is_plain};
@@ -25,13 +25,15 @@ use crate::world::World;
 /// The time that a request takes to reach its node. Without it, two changes could have the same timestamp.
 const REQUEST_LATENCY: Duration = Duration::from_millis(1);
 
-/// The prefix of the records that are created in bulk.
-pub(super) const RECORDS: &str = "app/map/record-";
-
 /// The number that most keys have in the imported file, so that many imports find their key equal.
 pub(super) const USUAL_NUMBER: u64 = 0;
 
 const CONCURRENT_CREATIONS: usize = 16;
+
+/// Returns the key of a record that [`Clients::create_records`] creates.
+pub(super) fn record(index: usize) -> String {
+    format!("{RECORDS}bulk-{index}")
+}
 
 /// The state that all clients share.
 pub(super) struct Clients {
@@ -42,10 +44,11 @@ pub(super) struct Clients {
     journal: SharedOracle,
     rng: RefCell<StdRng>,
     last_number: Cell<u64>,
+    text_length: usize,
 }
 
 impl Clients {
-    pub(super) fn new(world: &mut World) -> Self {
+    pub(super) fn new(world: &mut World, text_length: usize) -> Self {
         Self {
             ledger: RefCell::default(),
             should_stop: Cell::new(false),
@@ -53,6 +56,7 @@ impl Clients {
             journal: world.oracle.clone(),
             rng: RefCell::new(StdRng::seed_from_u64(world.rng.random())),
             last_number: Cell::new(USUAL_NUMBER),
+            text_length,
         }
     }
 
@@ -64,13 +68,21 @@ impl Clients {
                 self.change_repeatedly(&key).await;
                 self.ledger.borrow_mut().release(&key);
             }
-            sleep(self.milliseconds(1..4000)).await;
+            sleep(self.think_time()).await;
         }
     }
 
+    /// Draws the time until a client's next key. It is short while the nodes read different stores, because that
+    /// state is brief and has the most races.
+    fn think_time(&self) -> Duration {
+        let routes = self.balancer.routes();
+        let primaries_differ = routes.iter().any(|node| node.primary_store() != routes[0].primary_store());
+        self.milliseconds(if primaries_differ { 1..600 } else { 1..8000 })
+    }
+
     async fn change_repeatedly(&self, key: &str) {
-        for _ in 0..self.draw(1..5) {
-            if self.chance(0.2) {
+        for _ in 0..self.draw(1..6) {
+            if self.chance(0.15) {
                 sleep(self.milliseconds(1..1500)).await;
             }
             let change = self.choose_change(key);
@@ -81,7 +93,7 @@ impl Clients {
     /// Creates records with the entries `a` and `b`. Existing records get those entries again.
     pub(super) async fn create_records(&self, count: usize) {
         let create = |index| async move {
-            let key = format!("{RECORDS}{index}");
+            let key = record(index);
             if !self.ledger.borrow_mut().reserve(&key) {
                 return;
             }
@@ -101,14 +113,16 @@ impl Clients {
             let numbers: BTreeMap<_, _> = reserved.map(|key| (key.clone(), self.number_in_file())).collect();
             let changes: BTreeMap<_, _> =
                 numbers.iter().map(|(key, &number)| (key.as_str(), Change::Import { number })).collect();
-            self.send(None, &changes, async |node| requests::import(node, &numbers).await).await;
+            let request = async |node: &Node| requests::import(node, &numbers, self.text_length).await;
+            self.send(None, &changes, request).await;
             numbers.keys().for_each(|key| self.ledger.borrow_mut().release(key));
         }
     }
 
     /// Changes a reserved key through the given node, or else through the load balancer.
     pub(super) async fn change(&self, through: Option<&Node>, key: &str, change: Change) {
-        self.send(through, &[(key, change)].into(), async |node| requests::change(node, key, change).await).await;
+        let request = async |node: &Node| requests::change(node, key, change, self.text_length).await;
+        self.send(through, &[(key, change)].into(), request).await;
     }
 
     /// Sends a request that makes `changes`. A request that fails ends the test.
@@ -155,7 +169,7 @@ impl Clients {
     }
 
     fn route(&self) -> Result<Route> {
-        self.balancer.route(&mut self.rng.borrow_mut()).context("no node is ready")
+        self.balancer.routes().into_iter().choose(&mut *self.rng.borrow_mut()).context("no node is ready")
     }
 
     /// Returns a new, a recent or any key. Most keys then rest, so that later changes do not cover up damage.
@@ -173,7 +187,7 @@ impl Clients {
         }
 
         let typed = TYPES.iter().map(|one| one.prefix()).filter(|prefix| is_plain(prefix));
-        let prefixes = Vec::from_iter(typed.chain([RAW, RAW]));
+        let prefixes = Vec::from_iter(typed.chain([RECORDS, RAW, RAW]));
         format!("{}{}", prefixes.choose(&mut *rng).unwrap(), names.len())
     }
 

@@ -1,8 +1,10 @@
 //! Draws the steps of a seed: a migration in the order of the manual, with routine work between its stages.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::SECOND;
@@ -10,9 +12,9 @@ use crate::fleet::{NODES, Setup, Stores, TOMBSTONE_LIFETIME, Timers};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Scale {
-    /// Dozens of keys and little routine work, for a build without optimisation.
+    /// One client, dozens of keys and no long waits, for a build without optimisation.
     Small,
-    /// Up to thousands of keys. Some seeds have the default timers.
+    /// Several clients and hundreds of keys. Some seeds have thousands, and some have the default timers.
     Large,
 }
 
@@ -52,7 +54,12 @@ pub(super) enum Step {
 pub(super) struct Plan {
     pub(super) setup: Setup,
     pub(super) steps: Vec<Step>,
+    pub(super) clients: usize,
+    /// The size of an entry in a record or a raw value. Long entries queue up in gossip, because few fit in a packet.
+    pub(super) text_length: usize,
     scale: Scale,
+    /// The number of keys in an import or in a batch of records.
+    key_counts: Range<usize>,
     /// The stores that the last deploy has configured.
     stores: Stores,
     rng: StdRng,
@@ -66,7 +73,17 @@ impl Plan {
         if scale == Scale::Large && rng.random_bool(0.15) {
             setup.timers = Timers::Default;
         }
-        let mut plan = Self { setup, steps: Vec::new(), scale, stores: Stores::Old, rng };
+        setup.pauses = scale == Scale::Large;
+        let clients = if scale == Scale::Small { 1 } else { rng.random_range(1..=3) };
+        let text_length = *[8, 100, 300, 500].choose(&mut rng).unwrap();
+        let key_counts = match scale {
+            Scale::Small => 5..15,
+            Scale::Large if rng.random_bool(0.15) => 1000..2500,
+            Scale::Large => 30..200,
+        };
+
+        let steps = Vec::new();
+        let mut plan = Self { setup, steps, clients, text_length, scale, key_counts, stores: Stores::Old, rng };
         plan.add_first_values();
         plan.add_migration();
         plan
@@ -81,7 +98,7 @@ impl Plan {
     fn add_migration(&mut self) {
         self.add_deploy(Stores::Both);
         self.add_stage(Step::Mirror);
-        if self.rng.random_bool(0.5) {
+        if self.scale == Scale::Large && self.rng.random_bool(0.5) {
             self.add_long_wait();
         }
         self.add_flip();
@@ -100,7 +117,8 @@ impl Plan {
 
     fn add_flip(&mut self) {
         let canary = self.rng.random_range(0..NODES);
-        let soak = SECOND * self.rng.random_range(10..60);
+        let longest_soak = if self.scale == Scale::Small { 20 } else { 45 };
+        let soak = SECOND * self.rng.random_range(10..longest_soak);
         self.add_stage(Step::Flip { canary, soak });
     }
 
@@ -123,9 +141,9 @@ impl Plan {
             2 => Step::CreateRecords { count: self.key_count() },
             3..5 => Step::Import { count: self.key_count() },
             5..8 => Step::Export { node: self.rng.random_range(0..NODES) },
-            8 => Step::Deploy(self.stores),
-            9 => return self.add_long_wait(),
-            _ => Step::Wait(SECOND * self.rng.random_range(1..45)),
+            8 if self.scale == Scale::Large => Step::Deploy(self.stores),
+            9 if self.scale == Scale::Large => return self.add_long_wait(),
+            _ => Step::Wait(SECOND * self.rng.random_range(1..30)),
         };
         self.steps.push(chore);
         if matches!(chore, Step::CreateRecords { .. } | Step::Import { .. }) && self.rng.random_bool(0.5) {
@@ -144,10 +162,6 @@ impl Plan {
     }
 
     fn key_count(&mut self) -> usize {
-        match self.scale {
-            Scale::Small => self.rng.random_range(10..50),
-            Scale::Large if self.rng.random_bool(0.25) => self.rng.random_range(1000..3000),
-            Scale::Large => self.rng.random_range(50..500),
-        }
+        self.rng.random_range(self.key_counts.clone())
     }
 }

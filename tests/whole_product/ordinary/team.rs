@@ -19,8 +19,6 @@ use crate::fleet::{Method, NODES, Setup, TOMBSTONE_LIFETIME};
 use crate::operator;
 use crate::world::World;
 
-const CLIENTS: usize = 2;
-
 pub(super) struct Team {
     pub(super) clients: Rc<Clients>,
     /// The stores that must have all values.
@@ -31,14 +29,16 @@ pub(super) struct Team {
 }
 
 impl Team {
-    pub(super) fn start(setup: Setup) -> Self {
+    pub(super) fn start(setup: Setup, text_length: usize) -> Self {
         let mut world = World::start(setup);
-        let clients = Rc::new(Clients::new(&mut world));
+        // The counts start with a row for each exemption of the oracle, which this test does not use.
+        world.oracle.lock().counts.clear();
+        let clients = Rc::new(Clients::new(&mut world, text_length));
         Self { clients, stores_in_use: vec![setup.old], client_tasks: Vec::new(), background_work: Vec::new(), world }
     }
 
-    pub(super) fn start_clients(&mut self) {
-        self.client_tasks = (0..CLIENTS).map(|_| self.spawn(async |clients| clients.work().await)).collect();
+    pub(super) fn start_clients(&mut self, count: usize) {
+        self.client_tasks = (0..count).map(|_| self.spawn(async |clients| clients.work().await)).collect();
     }
 
     pub(super) fn take(&mut self, steps: &[Step]) -> Result<()> {
