@@ -76,7 +76,7 @@ impl Gossip {
         let now = self.shared.now();
         let mut store = self.shared.store();
         let status = self.transfers.step(now, &mut store).then(|| self.transfers.status(now, &store));
-        let broadcasts = self.shared.publish(&mut store);
+        let sending = self.shared.publish(&mut store);
         let disk_task = self.transfers.poll_disk(now, &store);
         let deadline = [store.next_deadline(), self.transfers.next_deadline()].into_iter().flatten().min();
         drop(store);
@@ -90,10 +90,10 @@ impl Gossip {
             self.shared.catch_up.publish(&self.shared.events, self.transfers.registered(), status);
             self.send_requests(ctx);
         }
-        if !broadcasts.is_empty() {
+        if let Some(sending) = sending {
             let shared = self.shared.clone();
-            // `send` reports its own failures.
-            ctx.spawn(async move { drop(sending::send(&shared, broadcasts).await) }.into_actor(self));
+            // `finish` reports its own failures.
+            ctx.spawn(async move { drop(sending::finish(&shared, sending).await) }.into_actor(self));
         }
         self.timer.arm(deadline, ctx, |this, ctx| {
             this.timer.fired();

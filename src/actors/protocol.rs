@@ -127,9 +127,13 @@ message!(LeaveCluster => bool);
 /// Broadcasts store updates. Local updates are sent to a few members immediately, and the response follows once the
 /// operating system has accepted those packets. An acknowledged write has therefore already left the process. Fails if
 /// there are other members and sending to all of them fails.
-#[derive(Clone)]
-pub(crate) struct BroadcastUpdates(pub(crate) Vec<UserBroadcast>);
-message!(BroadcastUpdates => Result<(), BroadcastError>);
+///
+/// The response has its own channel, so that a sender can queue the message without waiting for room in the mailbox.
+pub(crate) struct BroadcastUpdates {
+    pub(crate) updates: Vec<UserBroadcast>,
+    pub(crate) sent: tokio::sync::oneshot::Sender<Result<(), BroadcastError>>,
+}
+message!(BroadcastUpdates => ());
 
 /// The error returned when an update could not be sent to any other member.
 #[derive(Debug, thiserror::Error)]

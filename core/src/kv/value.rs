@@ -224,6 +224,12 @@ impl Value {
         self.erased().delta(base.map(Self::erased), now)
     }
 
+    /// Returns the part of this value that `other` does not hold in that version or a later one. Returns `None` if
+    /// there is no such part, or if the values cannot be joined.
+    pub(crate) fn minus(&self, other: &Self, now: Now) -> Option<Self> {
+        other.join(self, now).ok()?.change
+    }
+
     /// Returns the names of the entries, or an empty list if the type's code panicked.
     #[must_use]
     pub fn content(&self) -> Vec<String> {

@@ -4,6 +4,7 @@
 
 pub(super) mod beat_queue;
 pub(super) mod broadcasts;
+mod key_broadcast;
 pub(super) mod transmit_queue;
 
 use std::net::SocketAddr;

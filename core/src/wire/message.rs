@@ -2,6 +2,7 @@
 //!
 //! The names follow memberlist (v0.6.0, net.go), so they match its source code and packet captures.
 
+use std::any::Any;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -263,7 +264,7 @@ pub enum Message {
 ///
 /// A queued broadcast is dropped once every name in its `content` also appears in a newer broadcast. Only newer
 /// broadcasts with the same `key` and an equal or higher `version` count.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct UserBroadcast {
     /// The key that changed.
     pub key: Arc<str>,
@@ -284,6 +285,25 @@ pub struct UserBroadcast {
     /// The digests that the changed entries had before this change. Queued heartbeats with these digests are
     /// obsolete.
     pub retires: Vec<u64>,
+    /// The data that the change removes. The broadcasts that were queued earlier must no longer carry it, because they
+    /// can outlast its tombstones.
+    pub removes: Option<Removed>,
+}
+
+/// The data that a [`UserBroadcast`] removes.
+#[derive(Clone, Debug)]
+pub enum Removed {
+    /// Some of the entries that the broadcast names, or parts of them.
+    Entries(Arc<dyn Removal>),
+    /// All earlier content of the key.
+    Key,
+}
+
+/// A change that removes entries. Only the store can read a payload, so the broadcast queue calls back into it.
+pub trait Removal: Any + fmt::Debug + Send + Sync {
+    /// Returns an earlier `payload` of the same key without the data that this change and the `others` have removed or
+    /// replaced. Returns `None` if nothing remains.
+    fn take_from(&self, payload: Bytes, others: &[Arc<dyn Removal>]) -> Option<Bytes>;
 }
 
 /// The state of a gossip member.

@@ -18,7 +18,7 @@ use super::shared::{GossipShared, Written};
 use super::watch_hub::WatchHub;
 use super::{Gossip, sending};
 use crate::actors::membership::shared::JoinState;
-use crate::actors::protocol::{Barrier, RearmTimer, RebroadcastOwn};
+use crate::actors::protocol::{Barrier, RearmTimer};
 use crate::actors::supervision::ask::ask;
 use crate::env::Env;
 use crate::stores::write_locks::{Turn, Writers};
@@ -125,13 +125,12 @@ impl GossipClient {
     ) -> Result<T, StoreError> {
         self.joined().await?;
         self.caught_up(Keys::One(key)).await?;
-        let Written { outcome, broadcasts, expires } = self.shared.write(operation);
+        let Written { outcome, sending, expires } = self.shared.write(operation);
         if expires {
             self.actor.do_send(RearmTimer);
         }
-        let mut sending = RebroadcastGuard { actor: &self.actor, done: false };
-        let sent = with_timeout(sending::send(&self.shared, broadcasts)).await;
-        sending.done = true;
+        let Some(sending) = sending else { return outcome };
+        let sent = with_timeout(sending::finish(&self.shared, sending)).await;
         // A store error takes precedence over a send error.
         let outcome = outcome?;
         match sent? {
@@ -177,21 +176,6 @@ impl GossipClient {
 }
 
 const CLOSED: StoreError = StoreError::Closed(StoreKind::Memberlist);
-
-/// Requests a rebroadcast of recent local changes if it is dropped before `done` is set. That happens when a write is
-/// cancelled while sending its updates to the membership actor, which could otherwise lose those updates.
-struct RebroadcastGuard<'a> {
-    actor: &'a Addr<Gossip>,
-    done: bool,
-}
-
-impl Drop for RebroadcastGuard<'_> {
-    fn drop(&mut self) {
-        if !self.done {
-            self.actor.do_send(RebroadcastOwn);
-        }
-    }
-}
 
 /// Waits for an actor's response, with a timeout.
 async fn with_timeout<T>(answer: impl Future<Output = T>) -> Result<T, StoreError> {

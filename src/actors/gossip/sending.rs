@@ -1,16 +1,17 @@
 //! Sends the store's updates to other members.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulus_core::backoff::Backoff;
 use annulus_core::swim::UserBroadcast;
+use tokio::sync::oneshot;
 
 use super::shared::GossipShared;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-use crate::actors::protocol::BroadcastUpdates;
-use crate::actors::supervision::ask::{AskError, ask};
+use crate::actors::protocol::{BroadcastError, BroadcastUpdates};
 
 /// Maximum attempts to send updates, if the membership actor crashes or sending fails for every member. After that,
 /// push/pull must deliver the updates.
@@ -22,35 +23,55 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration:
 /// Lifetime of the `gossip_not_sent` problem.
 const PROBLEM_TTL: Duration = Duration::from_secs(60);
 
-/// Passes updates to the membership actor, retrying if it crashes, so that no update is lost in between.
-///
-/// Fails if there are other members and local updates could not be sent to any of them. The updates stay in the store
-/// and go out with the next successful gossip or push/pull, but the writer must not assume that peers have them.
-pub(super) async fn send(shared: &GossipShared, broadcasts: Vec<UserBroadcast>) -> Result<(), String> {
-    if broadcasts.is_empty() {
-        return Ok(());
-    }
-    let mut broadcasts = BroadcastUpdates(broadcasts);
-    let mut reason = String::new();
-    let mut backoff = RETRY_BACKOFF;
-    for _ in 0..MAX_ATTEMPTS {
-        match ask(shared.broadcasts.clone(), MAX_ATTEMPTS, || broadcasts.clone()).await {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(error)) => {
-                reason = error.to_string();
-                // Relayed updates are already queued; retry only the local ones.
-                broadcasts.0.retain(|broadcast| broadcast.local);
-                tokio::time::sleep(backoff.next_delay()).await;
-            }
-            Err(unanswered) => {
-                reason = match unanswered {
-                    AskError::Died => "the membership actor restarted while sending the write".to_owned(),
-                    AskError::Closed => "the membership actor has stopped".to_owned(),
-                };
-                break;
-            }
+/// Updates that are in the membership actor's mailbox.
+pub(super) struct Sending {
+    /// The keys of the local updates.
+    keys: Vec<Arc<str>>,
+    sent: oneshot::Receiver<Result<(), BroadcastError>>,
+}
+
+impl Sending {
+    /// Passes updates to the membership actor. Call this with the store's lock, so that a removal never overtakes the
+    /// data that it removes. Returns `None` if no update is local, because only those are retried.
+    pub(super) fn start(shared: &GossipShared, updates: Vec<UserBroadcast>) -> Option<Self> {
+        if updates.is_empty() {
+            return None;
         }
+        let keys: Vec<_> = updates.iter().filter(|update| update.local).map(|update| update.key.clone()).collect();
+        let (response, sent) = oneshot::channel();
+        shared.broadcasts.do_send(BroadcastUpdates { updates, sent: response });
+        (!keys.is_empty()).then_some(Self { keys, sent })
     }
+}
+
+/// Waits until the local updates are sent, and repeats them if that fails or the membership actor crashes.
+///
+/// Fails if there are other members and the updates could not be sent to any of them. The updates stay in the store
+/// and go out with the next successful gossip or push/pull, but the writer must not assume that peers have them.
+pub(super) async fn finish(shared: &GossipShared, mut sending: Sending) -> Result<(), String> {
+    let mut backoff = RETRY_BACKOFF;
+    let mut attempts = 1;
+    let reason = loop {
+        let reason = match sending.sent.await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) if shared.broadcasts.connected() => {
+                "the membership actor restarted while sending the write".to_owned()
+            }
+            Err(_) => break "the membership actor has stopped".to_owned(),
+        };
+        if attempts == MAX_ATTEMPTS {
+            break reason;
+        }
+        attempts += 1;
+        tokio::time::sleep(backoff.next_delay()).await;
+
+        // The keys may have changed meanwhile, so the updates are built again.
+        match shared.rebroadcast(sending.keys) {
+            Some(again) => sending = again,
+            None => return Ok(()),
+        }
+    };
     let text = format!(
         "a write is stored on this node but was not sent to any peer: {reason}. Check this node's network, or retry \
          the write later"

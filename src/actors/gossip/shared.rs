@@ -9,7 +9,6 @@ use annulus_core::clock::Now;
 use annulus_core::kv::gossip::durability::DiskStatus;
 use annulus_core::kv::gossip::{Contents, GossipConfig, GossipStore, MergingPeers, Output};
 use annulus_core::kv::{CasOutcome, Codecs, StoreError, Value};
-use annulus_core::swim::UserBroadcast;
 use annulus_core::wire::compact::Outbound;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -18,6 +17,7 @@ use super::catch_up::CatchUp;
 use super::confirmations::{Confirmation, Confirmations};
 use super::disk::DiskLink;
 use super::omitted_keys::LeftOutKeys;
+use super::sending::Sending;
 use super::undecodable_keys::UndecodableKeys;
 use super::{removals, report};
 use crate::actors::diagnostics::events::{EventHub, NodeEvent};
@@ -135,12 +135,20 @@ impl GossipShared {
         if self.unsent.swap(false, Ordering::Relaxed) {
             store.rebroadcast_own(now);
         }
-        Written { outcome, broadcasts: self.publish(&mut store), expires: store.next_deadline() != deadline }
+        Written { outcome, sending: self.publish(&mut store), expires: store.next_deadline() != deadline }
     }
 
-    /// Publishes and reports the store's pending outputs, and returns the updates to broadcast. The caller holds the
-    /// store's lock, so changes from all writers are published in order.
-    pub(super) fn publish(&self, store: &mut GossipStore) -> Vec<UserBroadcast> {
+    /// Broadcasts this node's recent changes to these keys again.
+    pub(super) fn rebroadcast(&self, keys: Vec<Arc<str>>) -> Option<Sending> {
+        let now = self.now();
+        let mut store = self.store();
+        keys.into_iter().for_each(|key| store.rebroadcast(now, key));
+        self.publish(&mut store)
+    }
+
+    /// Publishes, broadcasts and reports the store's pending outputs. The caller holds the store's lock, so changes from
+    /// all writers stay in order.
+    pub(super) fn publish(&self, store: &mut GossipStore) -> Option<Sending> {
         let mut broadcasts = Vec::new();
         let mut changed = BTreeMap::new();
         while let Some(output) = store.poll_output() {
@@ -180,7 +188,7 @@ impl GossipShared {
         for (key, entry) in changed {
             self.hub.publish(key, entry);
         }
-        broadcasts
+        Sending::start(self, broadcasts)
     }
 
     fn tell_mirror(&self, revision: WriteRevised) {
@@ -230,8 +238,8 @@ impl CasCounts {
 /// The result of a write.
 pub(super) struct Written<T> {
     pub(super) outcome: T,
-    /// Updates to broadcast.
-    pub(super) broadcasts: Vec<UserBroadcast>,
+    /// The local updates that are being sent.
+    pub(super) sending: Option<Sending>,
     /// Whether the store's next deadline changed, so that the actor must re-arm its timer.
     pub(super) expires: bool,
 }

@@ -2,7 +2,7 @@
 
 use actix::{Context, Handler};
 use annulus_core::swim::MAX_APPLICATION_META;
-use annulus_core::swim::{ExchangeId, Input};
+use annulus_core::swim::{ExchangeId, Input, UserBroadcast};
 use annulus_core::wire::Keyring;
 
 use super::{INBOUND, Membership};
@@ -77,9 +77,15 @@ impl Handler<LeaveCluster> for Membership {
 }
 
 impl Handler<BroadcastUpdates> for Membership {
-    type Result = Result<(), BroadcastError>;
+    type Result = ();
 
-    fn handle(&mut self, BroadcastUpdates(broadcasts): BroadcastUpdates, ctx: &mut Context<Self>) -> Self::Result {
+    fn handle(&mut self, BroadcastUpdates { updates, sent }: BroadcastUpdates, ctx: &mut Context<Self>) {
+        let _ = sent.send(self.broadcast(updates, ctx));
+    }
+}
+
+impl Membership {
+    fn broadcast(&mut self, broadcasts: Vec<UserBroadcast>, ctx: &mut Context<Self>) -> Result<(), BroadcastError> {
         let now = self.shared.env.now();
         // Ignore Annulus-only updates if no peer can decode them: not sending those is not a failure.
         let peers_read_own_types = self.publisher.peers_read_own_types;

@@ -230,6 +230,7 @@ impl CoreNode {
             payload: message.into(),
             beats: Vec::new(),
             retires: Vec::new(),
+            removes: None,
         })));
     }
 

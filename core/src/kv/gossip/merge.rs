@@ -8,4 +8,5 @@ pub(super) mod recreation;
 mod removals;
 mod sweep;
 pub(super) mod update;
+mod withdrawal;
 pub(super) mod write;

@@ -6,6 +6,9 @@
 //! There are separate queues for membership messages, local user broadcasts and relayed user broadcasts. The last two
 //! exist a second time for Annulus-only value types. Local broadcasts are sent before relayed ones.
 //!
+//! A long queue can take longer to drain than tombstones last. A removal therefore takes its data out of the earlier
+//! broadcasts in every queue.
+//!
 //! Membership messages have priority, but cannot starve user broadcasts. While both are queued, packets alternate
 //! between reserving a third for user broadcasts and putting them first. memberlist (v0.6.0, broadcast.go,
 //! `getBroadcasts`) gives them only the leftover space, which may be none in a large cluster
@@ -16,11 +19,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::beat_queue::BeatQueue;
+use super::key_broadcast::KeyBroadcast;
 use super::transmit_queue::{Broadcast, TransmitQueue};
 use crate::swim::stats::QueuedUpdates;
+use crate::wire::COMPOUND_PART;
 use crate::wire::compact::BEAT_LEN;
-use crate::wire::message::{Message, NodeName, UserBroadcast};
-use crate::wire::{COMPOUND_PART, encode_message};
+use crate::wire::message::{NodeName, Removed, UserBroadcast};
 
 /// Maximum number of user broadcasts in one queue. Above it, the most transmitted one is dropped, because it is the
 /// most likely to have reached all members.
@@ -71,50 +75,6 @@ impl Broadcast for MemberBroadcast {
 
     fn version(&self) -> u64 {
         0
-    }
-
-    fn message(&self) -> &Bytes {
-        &self.message
-    }
-}
-
-/// Identifies a part of a user broadcast: the store key, and the name of an entry in that key's value. The name is
-/// `None` for a broadcast without entries.
-type UserPart = (Arc<str>, Option<Arc<str>>);
-
-/// An encoded user broadcast.
-#[derive(Debug)]
-pub(crate) struct KeyBroadcast {
-    parts: Vec<UserPart>,
-    version: u64,
-    message: Bytes,
-}
-
-impl KeyBroadcast {
-    fn new(key: &Arc<str>, content: &[String], version: u64, message: Bytes) -> Self {
-        let mut parts: Vec<UserPart> =
-            content.iter().map(|name| (key.clone(), Some(Arc::from(name.as_str())))).collect();
-        if parts.is_empty() {
-            parts.push((key.clone(), None));
-        }
-        Self { parts, version, message }
-    }
-}
-
-impl Broadcast for KeyBroadcast {
-    type Part = UserPart;
-
-    fn parts(&self) -> &[UserPart] {
-        &self.parts
-    }
-
-    /// Any broadcast for a key also supersedes a broadcast for that key that names no entries.
-    fn also_supersedes(&self) -> Option<UserPart> {
-        self.parts.first().map(|(key, _)| (key.clone(), None))
-    }
-
-    fn version(&self) -> u64 {
-        self.version
     }
 
     fn message(&self) -> &Bytes {
@@ -244,9 +204,13 @@ impl Broadcasts {
         self.members.push(MemberBroadcast { name, message });
     }
 
-    /// Queues a user broadcast for `audience`. Returns the number of broadcasts evicted from a full queue.
+    /// Queues a user broadcast for `audience`. Returns the number of broadcasts evicted from a full queue. Broadcasts
+    /// must be queued in the order of their changes.
     pub(crate) fn push_user(&mut self, broadcast: UserBroadcast, audience: Audience) -> usize {
-        let UserBroadcast { key, content, version, local, annulus_only, payload, beats, retires } = broadcast;
+        let UserBroadcast { key, content, version, local, annulus_only, payload, beats, retires, removes } = broadcast;
+        if let Some(removed) = removes {
+            self.withdraw(&key, &content, &removed);
+        }
         retires.into_iter().for_each(|digest| self.beats.retire(digest));
         let is_beat = !beats.is_empty();
         if local {
@@ -261,7 +225,6 @@ impl Broadcasts {
         if payload.is_empty() || no_recipients {
             return 0;
         }
-        let message = encode_message(&Message::User(payload));
         let updates = if annulus_only { &mut self.to_annulus } else { &mut self.to_all };
         let queue = match local {
             _ if is_compact && !annulus_only => &mut self.full_beats,
@@ -269,7 +232,7 @@ impl Broadcasts {
             false if is_beat && !annulus_only => &mut self.full_beats,
             false => &mut updates.relayed,
         };
-        queue.push(KeyBroadcast::new(&key, &content, version, message));
+        queue.push(KeyBroadcast::new(&key, &content, version, payload));
         let mut dropped = 0;
         while queue.memory > MAX_USER_QUEUE_BYTES && queue.len() > 1 {
             queue.drop_largest();
@@ -280,6 +243,28 @@ impl Broadcasts {
             dropped += 1;
         }
         dropped
+    }
+
+    /// Takes removed data out of the queued broadcasts. `content` names the entries that the removal carries.
+    fn withdraw(&mut self, key: &Arc<str>, content: &[String], removed: &Removed) {
+        let queues = [
+            &mut self.to_all.local,
+            &mut self.to_all.relayed,
+            &mut self.to_annulus.local,
+            &mut self.to_annulus.relayed,
+            &mut self.full_beats,
+        ];
+        for queue in queues.into_iter().filter(|queue| queue.len() > 0) {
+            match removed {
+                Removed::Key => queue.drop_carriers(&(key.clone(), None), |(other, _)| other == key),
+                Removed::Entries(removal) => {
+                    for name in content {
+                        let part = (key.clone(), Some(name.as_str().into()));
+                        queue.update_carriers(&part, |queued| queued.add_removal(removal));
+                    }
+                }
+            }
+        }
     }
 
     /// Queues a broadcast as if no member supported the compact encoding.

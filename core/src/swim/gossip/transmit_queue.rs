@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 /// Approximate memory used by the name of one part of a broadcast, in bytes.
-const NAME_COST: usize = 64;
+pub(super) const NAME_COST: usize = 64;
 
 /// A message to be gossiped to all members.
 pub(crate) trait Broadcast {
@@ -26,6 +26,18 @@ pub(crate) trait Broadcast {
     fn version(&self) -> u64;
     /// Returns the encoded message.
     fn message(&self) -> &Bytes;
+    /// Returns `true` if the message must be [rebuilt](Self::rebuild) before it is sent again.
+    fn is_outdated(&self) -> bool {
+        false
+    }
+    /// Brings the message up to date. Returns `false` if nothing is left to send.
+    fn rebuild(&mut self) -> bool {
+        true
+    }
+    /// Estimates the memory that the broadcast uses, in bytes.
+    fn memory(&self) -> usize {
+        self.message().len() + NAME_COST * self.parts().len()
+    }
 }
 
 /// Send order: fewest transmissions first, then largest, then newest.
@@ -71,6 +83,8 @@ pub(crate) struct TransmitQueue<T: Broadcast> {
     slots: BTreeMap<u64, Slot<T>>,
     /// The ID of the newest queued broadcast for each part.
     newest: BTreeMap<T::Part, u64>,
+    /// The superseded parts of the queued broadcasts, each with the ID of its broadcast.
+    superseded: BTreeSet<(T::Part, u64)>,
     next_id: u64,
     /// Sum of the lengths of all messages, in bytes.
     pub(crate) waiting: usize,
@@ -84,6 +98,7 @@ impl<T: Broadcast> TransmitQueue<T> {
             order: BTreeSet::new(),
             slots: BTreeMap::new(),
             newest: BTreeMap::new(),
+            superseded: BTreeSet::new(),
             next_id: 0,
             waiting: 0,
             memory: 0,
@@ -107,14 +122,19 @@ impl<T: Broadcast> TransmitQueue<T> {
         }
         let mut latest = 0;
         for part in item.parts() {
-            if self.newest.get(part) != Some(&id) && self.replace(part, &item) {
+            if self.newest.get(part) == Some(&id) {
+                continue;
+            }
+            if self.replace(part, &item) {
                 self.newest.insert(part.clone(), id);
                 latest += 1;
+            } else {
+                self.superseded.insert((part.clone(), id));
             }
         }
         let rank = Rank::new(0, item.message().len(), id);
         self.waiting += item.message().len();
-        self.memory += memory(&item);
+        self.memory += item.memory();
         self.order.insert(rank);
         self.slots.insert(id, Slot { rank, item, latest });
     }
@@ -132,8 +152,33 @@ impl<T: Broadcast> TransmitQueue<T> {
         self.newest.remove(part);
         if superfluous {
             self.drop(id);
+        } else {
+            self.superseded.insert((part.clone(), id));
         }
         true
+    }
+
+    /// Calls `change` on each queued broadcast that carries `part`. It must leave the message as it is.
+    pub(crate) fn update_carriers(&mut self, part: &T::Part, change: impl Fn(&mut T)) {
+        for id in self.carriers(part, |other| other == part) {
+            let Some(slot) = self.slots.get_mut(&id) else { continue };
+            self.memory -= slot.item.memory();
+            change(&mut slot.item);
+            self.memory += slot.item.memory();
+        }
+    }
+
+    /// Drops the broadcasts that carry one of the consecutive parts from `first` on for which `is_dropped` holds.
+    pub(crate) fn drop_carriers(&mut self, first: &T::Part, is_dropped: impl Fn(&T::Part) -> bool) {
+        for id in self.carriers(first, is_dropped) {
+            self.drop(id);
+        }
+    }
+
+    fn carriers(&self, first: &T::Part, is_wanted: impl Fn(&T::Part) -> bool) -> Vec<u64> {
+        let newest = self.newest.range(first..).take_while(|(part, _)| is_wanted(part));
+        let superseded = self.superseded.range((first.clone(), 0)..).take_while(|(part, _)| is_wanted(part));
+        newest.map(|(_, id)| *id).chain(superseded.map(|(_, id)| *id)).collect()
     }
 
     /// Drops the last broadcast in send order: the most transmitted one, with ties going to the smallest, then the
@@ -170,6 +215,7 @@ impl<T: Broadcast> TransmitQueue<T> {
         let mut tier = 0;
         while let Some(room) = left.checked_sub(overhead) {
             match self.next_in_tier(tier, room) {
+                Some(rank) if self.is_outdated(rank) => self.rebuild(rank),
                 Some(rank) => {
                     self.order.remove(&rank);
                     left = room - rank.len();
@@ -190,6 +236,7 @@ impl<T: Broadcast> TransmitQueue<T> {
         let mut tier = 0;
         while taken.len() < count {
             match self.next_in_tier(tier, usize::MAX).filter(|rank| rank.len() > size) {
+                Some(rank) if self.is_outdated(rank) => self.rebuild(rank),
                 Some(rank) => {
                     self.order.remove(&rank);
                     taken.push(rank);
@@ -201,6 +248,27 @@ impl<T: Broadcast> TransmitQueue<T> {
             }
         }
         self.requeue_sent(taken, limit)
+    }
+
+    fn is_outdated(&self, rank: Rank) -> bool {
+        self.slots.get(&rank.id()).is_some_and(|slot| slot.item.is_outdated())
+    }
+
+    /// Rebuilds a broadcast. It keeps its count of transmissions.
+    fn rebuild(&mut self, rank: Rank) {
+        let Some(slot) = self.slots.get_mut(&rank.id()) else { return };
+        self.order.remove(&rank);
+        self.waiting -= slot.item.message().len();
+        self.memory -= slot.item.memory();
+
+        let has_content = slot.item.rebuild();
+        slot.rank = Rank::new(rank.transmits, slot.item.message().len(), rank.id());
+        self.order.insert(slot.rank);
+        self.waiting += slot.item.message().len();
+        self.memory += slot.item.memory();
+        if !has_content {
+            self.drop(rank.id());
+        }
     }
 
     /// Returns the largest message of up to `room` bytes among those sent `tier` times.
@@ -236,19 +304,13 @@ impl<T: Broadcast> TransmitQueue<T> {
         let Some(slot) = self.slots.remove(&id) else { return };
         self.order.remove(&slot.rank);
         self.waiting -= slot.item.message().len();
-        self.memory -= memory(&slot.item);
-        if slot.latest == 0 {
-            return;
-        }
+        self.memory -= slot.item.memory();
         for part in slot.item.parts() {
             if self.newest.get(part) == Some(&id) {
                 self.newest.remove(part);
+            } else if !self.superseded.is_empty() {
+                self.superseded.remove(&(part.clone(), id));
             }
         }
     }
-}
-
-/// Estimates the memory used by a broadcast.
-fn memory(item: &impl Broadcast) -> usize {
-    item.message().len() + NAME_COST * item.parts().len()
 }

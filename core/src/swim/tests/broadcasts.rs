@@ -29,6 +29,7 @@ fn user(key: &str, content: &[&str], version: u64, len: usize) -> UserBroadcast 
         payload,
         beats: Vec::new(),
         retires: Vec::new(),
+        removes: None,
     }
 }
 

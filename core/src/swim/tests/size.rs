@@ -22,6 +22,7 @@ fn about(names: impl Iterator<Item = usize>, version: u64) -> UserBroadcast {
         payload,
         beats,
         retires,
+        removes: None,
     }
 }
 

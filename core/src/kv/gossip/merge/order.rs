@@ -64,11 +64,6 @@ fn latest_stamp(value: &Value, limit: i64) -> Option<i64> {
     latest
 }
 
-/// Returns the part of `value` that `other` does not hold in that version or a later one.
-fn minus(value: &Value, other: &Value, now: Now) -> Option<Value> {
-    other.join(value, now).ok()?.change
-}
-
 impl OwnChange {
     /// Adds `change` to `known`, this node's recent changes to the key. Drops those once they have expired.
     pub(super) fn with(known: Option<Self>, change: &Value, codec: &KeyCodec, now: Now) -> Self {
@@ -176,8 +171,8 @@ impl GossipStore {
     fn repeat(&mut self, now: Now, key: &str, own: &OwnChange, discarded: &Value, current: Stored) -> bool {
         let period = current.liveness.delete_micros + 1..=micros(now) + TOLERANCE_MICROS;
         let Some(later) = own.change.with_stamps(|stamp| period.contains(&stamp)) else { return false };
-        let change = match minus(discarded, &later, now) {
-            Some(others) => minus(&later, &others, now),
+        let change = match discarded.minus(&later, now) {
+            Some(others) => later.minus(&others, now),
             None => Some(later),
         };
         let Some(change) = change.filter(|change| !change.is_empty()) else { return true };
@@ -188,7 +183,7 @@ impl GossipStore {
 
         let update = Update { value: &change, bytes: None, liveness: current.liveness.repeated(latest), horizon: 0 };
         let _ = self.merge_remote(now, key, current.codec.clone(), update, Some(current), Origin::Local);
-        let holds_it = |stored: &Stored| !stored.liveness.deleted && minus(&change, stored.whole(), now).is_none();
+        let holds_it = |stored: &Stored| !stored.liveness.deleted && change.minus(stored.whole(), now).is_none();
         let Some(mut stored) = self.lookup(key).filter(holds_it) else { return false };
 
         // A further delete is compared with the time of the writes, not with that of their repetition.

@@ -187,6 +187,7 @@ impl GossipStore {
                 payload,
                 beats: Vec::new(),
                 retires: Vec::new(),
+                removes: None,
             };
             state.outputs.push_back(Output::Broadcast(broadcast));
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::combine::{self, Merged};
+use super::withdrawal::{removed_entries, removed_key};
 use crate::clock::Now;
 use crate::kv::codec::{Codec, CodecError, KeyCodec};
 use crate::kv::gossip::state::history::Direction;
@@ -193,8 +194,9 @@ impl GossipStore {
             next.own = Some(OwnChange::with(next.own, &change, &next.codec, now));
         }
         // A key that is new or has discarded its content has no version yet.
+        let has_restarted = next.version == 0;
         let is_invisible = next.codec.holds_values()
-            && next.version > 0
+            && !has_restarted
             && !next.liveness.deleted
             && next.deleted_since.is_none()
             && change.removes_only_absent(Some(&next.value), now);
@@ -206,6 +208,8 @@ impl GossipStore {
         // broadcast with a newer one that lacks its entries.
         let content = if in_short { Vec::new() } else { change.try_content().map_err(CommitError::Panicked)? };
         let payload = if in_short || origin == Origin::RemoteQuiet { Bytes::new() } else { wire.to_bytes() };
+        let may_remove = beats.is_none() && origin != Origin::RemoteQuiet;
+        let removes = if may_remove { removed_entries(&next, &change, now) } else { None };
         let to_note = (origin != Origin::RemoteQuiet && self.history_enabled()).then(|| match in_short {
             true => (MessageWay::Heartbeats, change.content()),
             false => (MessageWay::Broadcast, content.clone()),
@@ -246,8 +250,10 @@ impl GossipStore {
         }
         if origin != Origin::RemoteQuiet {
             let local = origin == Origin::Local;
+            let removes = removed_key(replaced.as_ref(), !alive, has_restarted).or_else(|| removes.clone());
+            let key = name.clone();
             let broadcast =
-                UserBroadcast { key: name.clone(), content, version, local, annulus_only, payload, beats, retires };
+                UserBroadcast { key, content, version, local, annulus_only, payload, beats, retires, removes };
             state.outputs.push_back(Output::Broadcast(broadcast));
         }
         match visible {

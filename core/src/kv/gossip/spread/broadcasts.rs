@@ -1,5 +1,7 @@
 //! Receives broadcasts, and repeats this node's own.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::duplicates::message_marker;
@@ -7,9 +9,10 @@ use crate::clock::Now;
 use crate::kv::gossip::merge::combine;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::history::Direction;
-use crate::kv::gossip::state::stored::is_recent;
+use crate::kv::gossip::state::stored::{Stored, is_recent};
 use crate::kv::gossip::{GossipStore, MessageWay, Output};
 use crate::kv::pair::ExtendedPair;
+use crate::kv::value::Value;
 use crate::wire::message::UserBroadcast;
 
 impl GossipStore {
@@ -44,27 +47,51 @@ impl GossipStore {
             recent.map(|(key, _)| key.clone()).collect()
         };
         for key in recent {
-            let Some(stored) = self.lookup(&key) else { continue };
-            let Some(change) = stored.own.as_ref().map(|own| own.change.clone()) else { continue };
-            let change = match combine::expiry(now, self.config.left_timeout) {
-                Some(before) => change.without_tombstones(Some(before)).0,
-                None => change,
-            };
-            if let Ok(pair) = stored.pair(&key, &change) {
-                let content = change.content();
-                self.record(now, Direction::Sent, MessageWay::Broadcast, &pair, &content, stored.version);
-                let broadcast = UserBroadcast {
-                    content,
-                    version: stored.version,
-                    local: true,
-                    annulus_only: self.is_annulus_only(&stored.codec.route),
-                    payload: pair.to_bytes(),
-                    key,
-                    beats: Vec::new(),
-                    retires: Vec::new(),
-                };
-                self.contents.lock().outputs.push_back(Output::Broadcast(broadcast));
-            }
+            self.rebroadcast(now, key);
         }
+    }
+
+    /// Queues this node's recent changes to one key for broadcast again, as far as the key still has them.
+    pub fn rebroadcast(&mut self, now: Now, key: Arc<str>) {
+        let Some(stored) = self.lookup(&key) else { return };
+        let Some(change) = stored.remaining_own_change(now) else { return };
+        let change = match combine::expiry(now, self.config.left_timeout) {
+            Some(before) => change.without_tombstones(Some(before)).0,
+            None => change,
+        };
+        let Ok(pair) = stored.pair(&key, &change) else { return };
+
+        let content = change.content();
+        self.record(now, Direction::Sent, MessageWay::Broadcast, &pair, &content, stored.version);
+        let broadcast = UserBroadcast {
+            content,
+            version: stored.version,
+            local: true,
+            annulus_only: self.is_annulus_only(&stored.codec.route),
+            payload: pair.to_bytes(),
+            key,
+            beats: Vec::new(),
+            retires: Vec::new(),
+            removes: None,
+        };
+        self.contents.lock().outputs.push_back(Output::Broadcast(broadcast));
+    }
+}
+
+impl Stored {
+    /// Returns this node's changes, without the parts that have since been removed or replaced. The record of them lasts
+    /// while the node keeps writing the key, so it can outlast the tombstones.
+    fn remaining_own_change(&self, now: Now) -> Option<Value> {
+        let own = &self.own.as_ref()?.change;
+        if self.liveness.deleted || own.is_same(&self.value) {
+            return Some(own.clone());
+        }
+        let without = |value: Value, part: Option<Value>| match part {
+            Some(part) => value.minus(&part, now),
+            None => Some(value),
+        };
+        let forgotten = own.minus(&self.value, now);
+        let newer = self.value.minus(own, now);
+        without(without(own.clone(), forgotten)?, newer)
     }
 }
