@@ -8,8 +8,11 @@ use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-use super::{LwwMap, Value};
+use super::{LwwMap, Mergeable as _, Value};
 use crate::clock::Now;
+
+/// The name of the map's entry.
+const ENTRY: &str = "raw";
 
 /// The content of a raw key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,7 +64,18 @@ impl RawValue {
             Ok(text) => json!({ "flags": self.flags, "text": text }),
             Err(_) => json!({ "base64": BASE64_STANDARD.encode(&self.bytes), "flags": self.flags }),
         };
-        map.insert(now, "raw", fields);
+        map.insert(now, ENTRY, fields);
         Value::new(map)
+    }
+
+    /// Like [`RawValue::written_to`], but also removes the other entries of `map`.
+    #[must_use]
+    pub fn replacing(&self, mut map: LwwMap<Json>, now: Now) -> Value {
+        let mut live = map.clone();
+        live.remove_tombstones(None);
+        for name in live.content().iter().filter(|name| *name != ENTRY) {
+            map.remove(now, name);
+        }
+        self.written_to(map, now)
     }
 }

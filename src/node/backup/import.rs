@@ -2,11 +2,13 @@
 //!
 //! A backup's entries keep their old timestamps, so a merge would lose to later writes and tombstones. The import
 //! therefore creates or [replaces](Store::replace) the whole key. In gossip, both discard the key's earlier content on
-//! every member. Only the mode [`OnDifference::Merge`] joins values.
+//! every member. Only the mode [`OnDifference::Merge`] joins values. Raw values have no timestamps to keep, so
+//! overwriting one is a [plain write](plain).
 
 pub(crate) mod capacity;
 mod merge;
 mod own_data;
+mod plain;
 
 use std::time::Duration;
 
@@ -231,13 +233,14 @@ impl Import {
             let outcome = found.max(copy).outcome(self.options.on_difference == OnDifference::Overwrite);
             let is_done = match found {
                 _ if !self.writes(outcome) => true,
-                Found::Equal => true,
-                Found::Missing => self.create(store).await?,
-                Found::Different { version } => store.replace(&self.key, version, Some(self.value.clone())).await?,
                 Found::Undecodable => {
                     store.delete(&self.key).await?;
                     self.create(store).await?
                 }
+                _ if self.is_plain() => self.write_plain().await.map(|()| true)?,
+                Found::Equal => true,
+                Found::Missing => self.create(store).await?,
+                Found::Different { version } => store.replace(&self.key, version, Some(self.value.clone())).await?,
             };
             if is_done {
                 return Ok(outcome);
@@ -332,8 +335,9 @@ impl Import {
         Difference::between(Some(&self.value), other, self.stores.node.now()).is_empty()
     }
 
-    const fn writes(&self, outcome: ImportOutcome) -> bool {
-        !self.options.dry_run && matches!(outcome, ImportOutcome::Added | ImportOutcome::Replaced)
+    fn writes(&self, outcome: ImportOutcome) -> bool {
+        let is_change = matches!(outcome, ImportOutcome::Added | ImportOutcome::Replaced);
+        !self.options.dry_run && (is_change || self.is_plain())
     }
 }
 

@@ -1,0 +1,28 @@
+//! Overwrites a key with a raw value as a client's write does, so that it wins against every earlier change.
+//!
+//! A key that looks equal is written too, because a change through another node may not have arrived yet.
+
+use annulus_core::kv::raw::RawValue;
+use annulus_core::kv::{CasAction, LwwMap, StoreError, Value};
+use serde_json::Value as Json;
+
+use super::{Import, OnDifference};
+
+impl Import {
+    pub(super) fn is_plain(&self) -> bool {
+        self.options.raw && self.options.on_difference == OnDifference::Overwrite
+    }
+
+    /// Writes the value with the current time, and removes the key's other entries.
+    pub(super) async fn write_plain(&self) -> Result<(), StoreError> {
+        let node = &self.stores.node;
+        let now = node.now();
+        let raw = RawValue::of(&self.value);
+        let overwrite = move |current: Option<&Value>| {
+            let Some(raw) = &raw else { return CasAction::Abort("the value is not raw".into()) };
+            let map = current.and_then(Value::downcast_ref::<LwwMap<Json>>).cloned().unwrap_or_default();
+            CasAction::Write(raw.replacing(map, now))
+        };
+        node.store().cas(&self.key, Box::new(overwrite)).await.map(drop)
+    }
+}
