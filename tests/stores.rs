@@ -16,6 +16,7 @@ mod etcd;
 mod failover;
 mod json_values;
 mod local_copies;
+mod long_queues;
 mod memory;
 mod order;
 mod quorum_loss;

@@ -131,6 +131,7 @@ fn released_metadata_keeps_its_bytes() {
         ("failed-disk", Trailer { durable: Some(failed_disk), ..member() }),
         ("may-lack-values", Trailer { may_lack_values: true, ..member() }),
         ("confirms-absence", Trailer { confirms_absence: true, ..member() }),
+        ("keyless-tombstones", Trailer { keyless_tombstones: true, ..member() }),
         ("ring-settings", Trailer { ring_settings: Some(Bytes::from_static(b"settings")), ..member() }),
     ];
 

@@ -123,6 +123,7 @@ impl GossipStore {
             let codec = slot.route().clone().for_key(&key);
             store.digests.record_write(&key, &codec, &slot.value(), slot.liveness().deleted);
         }
+        store.contents.lock().keyless.iter().for_each(|(key, _)| store.digests.mark_changed(key));
         store
     }
 

@@ -34,8 +34,10 @@ pub(super) fn fleet(members: &[Arc<Member>], own: &NodeName) -> Fleet {
         let Some(trailer) = trailer else {
             fleet.has_foreign = true;
             fleet.lacks_window |= is_own;
+            fleet.lacks_keyless |= is_own;
             continue;
         };
+        fleet.lacks_keyless |= !trailer.keyless_tombstones;
         fleet.is_observer |= is_own && trailer.observer;
         if trailer.own_types && !trailer.observer {
             fleet.holders.insert(checksum);

@@ -156,6 +156,7 @@ pub(super) fn start_gossip(
         durable: config.memberlist.durable.then(|| Durable::new(&config.node.id)),
         may_lack_values: config.kv.is_multi(),
         confirms_absence: compact,
+        keyless_tombstones: own_types,
         ring_settings,
         api: None,
         front: front.unwrap_or_default(),

@@ -1,10 +1,11 @@
-//! Prepares the confirmation of a removal from a key that this node lacks.
+//! Prepares the confirmation of a removal from a missing key, while some member does not store keyless tombstones.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::kv::StoreError;
 use annulus_core::kv::confirmation::Concern;
+use annulus_core::swim::Trailer;
 
 use super::confirm::request_copies;
 use crate::actors::gossip::shared::GossipShared;
@@ -15,22 +16,22 @@ const MAX_WAIT: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Creates the key for the tombstones of such a removal, unless every member confirms that it lacks the key too.
-    /// They would otherwise end with this process. Returns the time that remains of `within`.
-    pub(super) async fn store_waiting_removal(
+    /// No other member would store them otherwise. Returns the time that remains of `within`.
+    pub(super) async fn store_unshared_removal(
         &self,
         gossip: &Arc<GossipShared>,
         key: &str,
         within: Duration,
     ) -> Result<Duration, StoreError> {
-        let unstored = || gossip.read(|store| store.unstored_removal(self.now(), key));
-        if unstored().is_none() || !self.can_confirm_absence() {
+        let unshared = || gossip.read(|store| store.unshared_removal(self.now(), key));
+        if unshared().is_none() || !self.can_confirm_absence() {
             return Ok(within);
         }
 
         let began = self.now().mono;
         if !self.all_confirm_removal(gossip, key, MAX_WAIT.min(within / 2)).await {
             // The key may have arrived meanwhile.
-            let tombstones = unstored();
+            let tombstones = unshared();
             if let Some(tombstones) = tombstones {
                 self.store().join(key, tombstones).await?;
             }
@@ -38,12 +39,19 @@ impl Node {
         Ok(within.saturating_sub(self.now().mono.saturating_duration_since(began)))
     }
 
+    /// Returns `false` beside a release before 0.1.4, which does not respond to a request about a key that it lacks.
+    pub(super) fn can_confirm_absence(&self) -> bool {
+        let members = self.members();
+        let live = members.list.iter().filter(|member| member.is_live() && !member.is_observer());
+        live.filter_map(|member| Trailer::of(&member.announced)).all(|one| one.confirms_absence || !one.compact)
+    }
+
     async fn all_confirm_removal(&self, gossip: &Arc<GossipShared>, key: &str, within: Duration) -> bool {
         let now = self.now();
         let claim = gossip.read(|store| store.claim_removals(now, key).filter(|_| !store.may_miss_keys(now)));
         let Some(claim) = claim else { return false };
 
-        let mut tally = self.tally_of_copies(Concern::Majority);
+        let mut tally = self.tally_of_copies(&claim, Concern::Majority);
         tally.concern = Concern::Nodes(tally.by.len() + tally.able.len());
         let tally = self.collect(gossip.clone(), claim, tally, request_copies, within).await;
         tally.is_ok_and(|tally| tally.is_enough())

@@ -27,8 +27,6 @@ impl Node {
     /// Returns an empty list immediately if the primary store is Consul or etcd, where a successful write is already
     /// confirmed. It also does so if the write changed nothing, with one exception. Removing an entry that has not
     /// arrived here yet reports no change, so the call waits for this node's removals from the key in the last minute.
-    /// If this node lacks the whole key and a member that may have it does not respond, the call creates the key
-    /// without entries, to hold the tombstones.
     ///
     /// ```
     /// # async fn example(node: annulus::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -58,7 +56,7 @@ impl Node {
         let gossip = self.system.gossip_store().filter(|_| self.primary_store() == StoreKind::Memberlist);
         let Some(gossip) = gossip else { return Ok(Vec::new()) };
 
-        let remaining = self.store_waiting_removal(gossip, key, within).await;
+        let remaining = self.store_unshared_removal(gossip, key, within).await;
         let within = remaining.map_err(|error| Unconfirmed::because(concern, error.to_string()))?;
         let claim = match written {
             CasOutcome::Unchanged => match gossip.read(|store| store.claim_removals(self.now(), key)) {
@@ -86,7 +84,7 @@ impl Node {
             check_key()?;
         }
 
-        let tally = self.tally_of_copies(concern);
+        let tally = self.tally_of_copies(&claim, concern);
         let Ok(tally) = self.collect(gossip.clone(), claim.clone(), tally, request_copies, within).await else {
             return Err(Unconfirmed::discarded(concern));
         };
@@ -102,9 +100,9 @@ impl Node {
     }
 
     /// Returns a tally of copies in memory, in which only this node has confirmed.
-    pub(super) fn tally_of_copies(&self, concern: Concern) -> Tally {
+    pub(super) fn tally_of_copies(&self, claim: &Claim, concern: Concern) -> Tally {
         let own = self.gossip_name();
-        let mut tally = self.tally(concern, |members| {
+        let mut tally = self.tally(claim, concern, |members| {
             members.retain(|member| member.reads_compact() && member.name.as_str() != own);
             members.shuffle(&mut self.system.env.rng());
         });

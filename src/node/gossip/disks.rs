@@ -25,7 +25,7 @@ impl Node {
     ///
     /// Call it after a write or a removal, also after a retry that changed nothing. `key` is the full key including its
     /// prefix. Only nodes with `memberlist.durable` confirm, and this node counts only if its own disk does. Like
-    /// [`Node::confirm`], this is not consensus, and it may create the key for a removal of entries.
+    /// [`Node::confirm`], this is not consensus.
     ///
     /// The call fails if an earlier removal has discarded this node's last operation on the key. Tasks that share a key
     /// should therefore not write it between another task's write and its confirmation.
@@ -66,19 +66,19 @@ impl Node {
         let gossip = self.system.gossip_store().cloned().filter(|_| self.primary_store() == StoreKind::Memberlist);
         let Some(gossip) = gossip else { return Ok(Vec::new()) };
 
-        let remaining = self.store_waiting_removal(&gossip, key, within).await;
+        let remaining = self.store_unshared_removal(&gossip, key, within).await;
         let within = remaining.map_err(|error| NotOnDisks::NotStored(error.to_string()))?;
         let own = NodeName::from(self.gossip_name());
         let now = self.now();
         let claim = gossip.read(|store| {
             let is_known =
-                store.holds_value(key) || (store.has_waiting_removal(now, key) && self.can_confirm_absence());
+                store.holds_value(key) || (store.has_keyless_removal(now, key) && self.can_confirm_absence());
             is_known.then(|| store.claim(now, key, written))
         });
         let claim = claim.ok_or_else(|| NotOnDisks::NoValue(key.to_owned()))?;
 
         // The order starts at this node and is the same for every write, so that concurrent writes share their syncs.
-        let tally = self.tally(concern, |members| {
+        let tally = self.tally(&claim, concern, |members| {
             members.retain(|member| has_disk(member));
             members.cold_sort_by_key(|member| (member.state != MemberState::Alive, member.name < own));
         });

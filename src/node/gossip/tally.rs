@@ -61,16 +61,9 @@ impl Tally {
 }
 
 impl Node {
-    /// Returns `false` beside an earlier release, which does not respond to a request about a key that it lacks.
-    pub(super) fn can_confirm_absence(&self) -> bool {
-        let members = self.members();
-        let live = members.list.iter().filter(|member| member.is_live() && !member.is_observer());
-        live.filter_map(|member| Trailer::of(&member.announced)).all(|one| one.confirms_absence || !one.compact)
-    }
-
     /// Returns a tally without confirmations. `select` keeps the live members that can confirm, and orders them. They
     /// are then interleaved by zone.
-    pub(super) fn tally(&self, concern: Concern, select: impl FnOnce(&mut Vec<&Member>)) -> Tally {
+    pub(super) fn tally(&self, claim: &Claim, concern: Concern, select: impl FnOnce(&mut Vec<&Member>)) -> Tally {
         let rings = self.rings();
         let zone_of = |name: &str| {
             let instance = rings.iter().find_map(|ring| ring.snapshot().instance(name).map(|one| one.zone.to_string()));
@@ -82,6 +75,10 @@ impl Node {
             live.clone().map(|member| (member.name.to_string(), zone_of(member.name.as_str()))).collect_map();
 
         let mut able: Vec<&Member> = live.map(|member| &**member).collect();
+        // A member of an earlier release that has just joined would confirm tombstones that it has skipped.
+        if claim.has_keyless() {
+            able.retain(|member| Trailer::of(&member.announced).is_some_and(|trailer| trailer.keyless_tombstones));
+        }
         select(&mut able);
         let mut able: Vec<_> = able.into_iter().map(|member| member.name.clone()).collect();
 

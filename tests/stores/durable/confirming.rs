@@ -65,7 +65,12 @@ fn on_disks(fleet: &Fleet) -> bool {
 
 #[test]
 fn a_put_returns_the_version_of_the_key_that_its_confirmation_created() {
-    let mut fleet = Fleet::new(3);
+    // The last node announces no capabilities, like an early release.
+    let mut fleet = Fleet::with(4, |number, config| {
+        config.memberlist.own_types_to_all = number == 3;
+        config.memberlist.compact_gossip = number != 3;
+        config.memberlist.durable = number != 3;
+    });
     fleet.kill(&[0]);
     let version = |(_, body): (u16, String)| body.parse::<serde_json::Value>().unwrap()["version"].as_u64().unwrap();
     let path = "/api/v1/kv/annulus/kv/one";
@@ -94,6 +99,40 @@ fn a_removal_from_a_key_that_no_node_has_is_confirmed_and_creates_no_key() {
 
     fleet.advance(MINUTE);
     assert!(ALL.iter().all(|node| fleet.run(fleet.kv(*node).list()).unwrap().is_empty()));
+}
+
+#[test]
+fn a_removal_from_a_missing_key_lists_no_key_while_a_member_is_down() {
+    let mut fleet = Fleet::new(3);
+    fleet.run(fleet.kv(0).delete("deleted")).unwrap();
+    fleet.kill(&[0]);
+    fleet.advance(SECOND);
+    for key in ["deleted", "never"] {
+        remove_absent(&fleet, 2, key, "entry");
+        assert_eq!(fleet.confirm(2, key, 2).unwrap(), ["node-1", "node-2"]);
+    }
+    fleet.advance(5 * SECOND);
+    assert!(fleet.nodes().all(|node| fleet.run(node.kv::<Map>(PREFIX).list()).unwrap().is_empty()));
+}
+
+#[test]
+fn one_disk_that_confirmed_a_removal_applies_it_to_the_key_of_a_forgotten_member() {
+    let mut fleet = Fleet::new(3);
+    fleet.add(0, "other", "other");
+    fleet.confirm(0, "other", 3).unwrap();
+    fleet.kill(&[1, 2]);
+    fleet.add(0, "one", "kept");
+    fleet.add(0, "one", "removed");
+    fleet.confirm(0, "one", 1).unwrap();
+    fleet.kill(&[0]);
+    fleet.start(&[1, 2]);
+    fleet.advance(10 * SECOND);
+
+    remove_absent(&fleet, 2, "one", "removed");
+    assert!(on_disks(&fleet));
+    fleet.kill(&[1, 2]);
+    fleet.start(&[0, 1]);
+    fleet.assert_entries(&["kept", "other"]);
 }
 
 mod slow {

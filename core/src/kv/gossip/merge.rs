@@ -2,10 +2,12 @@
 
 pub(super) mod combine;
 mod delete;
+pub(crate) mod keyless;
 pub(super) mod order;
 pub(super) mod receive;
 pub(super) mod recreation;
 mod removals;
+pub(super) mod row;
 mod sweep;
 pub(super) mod update;
 mod withdrawal;

@@ -1,5 +1,6 @@
 //! Sends changes to peers: by broadcast, by push/pull, and directly for a confirmation.
 
+mod absence;
 mod broadcasts;
 pub(super) mod confirm;
 pub(super) mod duplicates;

@@ -5,6 +5,7 @@ pub(super) mod fleet;
 pub(super) mod history;
 pub(super) mod journal;
 mod key_table;
+pub(super) mod keyless;
 pub(super) mod ledger;
 pub(super) mod liveness;
 mod occupancy;
@@ -33,6 +34,7 @@ use self::fleet::FleetView;
 use self::history::{History, RecordedMessage, RecordedMessages};
 use self::journal::Journal;
 use self::key_table::KeyTable;
+use self::keyless::KeylessTable;
 use self::ledger::Ledger;
 use self::purged_deletes::PurgedDeletes;
 use self::races::Races;
@@ -170,6 +172,7 @@ pub(crate) enum Origin {
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) entries: KeyTable,
+    pub(crate) keyless: KeylessTable,
     /// The sum of `size_bound` over all entries.
     pub(crate) bytes: usize,
     /// The part of the entries that rings and Annulus's own records take.

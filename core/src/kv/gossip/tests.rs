@@ -7,6 +7,7 @@ pub(super) mod compact_protocol;
 pub(super) mod convergence;
 mod deletes;
 mod invalid_input;
+mod keyless;
 mod model;
 mod order;
 mod order_model;
@@ -16,6 +17,7 @@ pub(super) mod panics;
 mod recreation;
 mod removal_histories;
 mod removals;
+mod withdrawals;
 
 use std::time::Duration;
 

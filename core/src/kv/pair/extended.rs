@@ -38,6 +38,9 @@ pub(crate) struct Extension {
     /// In a request to confirm the pair, when the writer began to wait, in microseconds since the Unix epoch.
     #[prost(int64, tag = "1007")]
     pub(crate) asked_micros: i64,
+    /// The key's [keyless tombstones](crate::kv::gossip::merge::keyless), encoded as a value.
+    #[prost(bytes = "bytes", tag = "1008")]
+    pub(crate) keyless_tombstones: Bytes,
 }
 
 impl ExtendedPair {
@@ -45,6 +48,17 @@ impl ExtendedPair {
     pub(crate) fn from_bytes(bytes: Bytes) -> Result<Self, PairError> {
         let pair = KeyValuePair::from_bytes(bytes.clone())?;
         Ok(Self { pair, added: Extension::decode(bytes).unwrap_or_default() })
+    }
+
+    /// Returns the pair of a key that the node does not know: a delete without a time, which no release applies.
+    pub(crate) fn absent(key: &str, codec: &str) -> Self {
+        let pair = KeyValuePair { key: key.to_owned(), codec: codec.to_owned(), deleted: true, ..Default::default() };
+        Self { pair, added: Extension::default() }
+    }
+
+    /// Returns `true` for a pair from [`ExtendedPair::absent`].
+    pub(crate) fn is_absent(&self) -> bool {
+        self.deleted && self.update_time_millis == 0
     }
 
     pub(crate) fn to_bytes(&self) -> Bytes {

@@ -64,6 +64,9 @@ const MAY_LACK_VALUES: u8 = 12;
 /// The entry type for [`Trailer::confirms_absence`]. It has no value.
 const CONFIRMS_ABSENCE: u8 = 13;
 
+/// The entry type for [`Trailer::keyless_tombstones`]. It has no value.
+const KEYLESS_TOMBSTONES: u8 = 14;
+
 /// A node's report of the stores that it writes to.
 ///
 /// A node that sends this report also runs a version whose flip never brings back removed data.
@@ -114,6 +117,8 @@ pub struct Trailer {
     pub may_lack_values: bool,
     /// Whether the node confirms on request that it does not have a key.
     pub confirms_absence: bool,
+    /// Whether the node stores the tombstones of entries whose key it does not have.
+    pub keyless_tombstones: bool,
     /// The prefix that dskit members read, from [`Place::encode`]. Empty without zone-aware routing.
     pub front: Bytes,
     /// The encoded settings that decide owners in the node's rings. `None` for earlier versions.
@@ -133,6 +138,7 @@ impl Trailer {
                 PAGES => trailer.pages = true,
                 MAY_LACK_VALUES => trailer.may_lack_values = true,
                 CONFIRMS_ABSENCE => trailer.confirms_absence = true,
+                KEYLESS_TOMBSTONES => trailer.keyless_tombstones = true,
                 OWN_TYPES => trailer.own_types = true,
                 OBSERVER => {
                     trailer.observer = true;
@@ -162,7 +168,7 @@ impl Trailer {
         let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8), MIGRATION_RULES];
         let removals = self.removals.map(RemovalWindow::encode).unwrap_or_default();
         let durable = self.durable.map(Durable::encode).unwrap_or_default();
-        let all: [(u8, &[u8], bool); 12] = [
+        let all: [(u8, &[u8], bool); 13] = [
             (PREFIX_LEN, &front_len, has_front),
             (OWN_TYPES, &[], self.own_types && !self.observer),
             (OBSERVER, &[], self.observer),
@@ -175,6 +181,7 @@ impl Trailer {
             (DURABLE, &durable, self.durable.is_some()),
             (MAY_LACK_VALUES, &[], self.may_lack_values),
             (CONFIRMS_ABSENCE, &[], self.confirms_absence),
+            (KEYLESS_TOMBSTONES, &[], self.keyless_tombstones),
         ];
         let mut entries = Vec::new();
         for (number, value, is_said) in all {

@@ -13,6 +13,7 @@ use crate::swim::gossip::{gossip, gossip_now};
 use crate::swim::{MAX_USER_QUEUE, UserBroadcast, push_pull_interval, retransmit_limit};
 use crate::wire::COMPOUND_PART;
 use crate::wire::compact::Beat;
+use crate::wire::message::{Removal, Removed};
 
 /// An audience of non-Annulus members only.
 const ALL: Audience = Audience { compact: false, others: true, own_types: false };
@@ -84,6 +85,47 @@ fn a_user_broadcast_replaces_those_that_it_makes_superfluous() {
         broadcasts.push_user_without_compact(new.clone());
         assert_eq!(broadcasts.len(), if replaced { 1 } else { 2 }, "{queued:?} {new:?}");
     }
+}
+
+/// Takes ten bytes from a payload.
+#[derive(Debug)]
+struct Shortens;
+
+impl Removal for Shortens {
+    fn take_from(&self, payload: Bytes, others: &[Arc<dyn Removal>]) -> Option<Bytes> {
+        let taken = 10 * (1 + others.len());
+        (taken < payload.len()).then(|| payload.slice(taken..))
+    }
+}
+
+/// Returns a relayed removal with a message of two bytes.
+fn removal(content: &[&str], version: u64, removed: Removed) -> UserBroadcast {
+    UserBroadcast { local: false, removes: Some(removed), ..user("k", content, version, 1) }
+}
+
+#[test]
+fn a_removal_shortens_every_earlier_broadcast_of_its_entries_and_keeps_their_counts() {
+    let mut broadcasts = Broadcasts::new();
+    broadcasts.push_user_without_compact(user("k", &["a", "b"], 1, 100));
+    broadcasts.push_user_without_compact(user("k", &["a"], 2, 20));
+    broadcasts.push_user_without_compact(user("k", &["c"], 3, 50));
+    broadcasts.fetch(1000, [2; 2], false);
+
+    for version in [4, 5] {
+        broadcasts.push_user_without_compact(removal(&["a", "b"], version, Removed::Entries(Arc::new(Shortens))));
+    }
+    assert_eq!(lens(broadcasts.fetch(1000, [2; 2], false)), [81, 51, 2]);
+    assert_eq!(broadcasts.queued_updates().bytes, 2);
+}
+
+#[test]
+fn a_delete_drops_the_earlier_broadcasts_of_only_its_key() {
+    let mut broadcasts = Broadcasts::new();
+    broadcasts.push_user_without_compact(user("k", &["a", "b"], 1, 100));
+    broadcasts.push_user_without_compact(user("k", &["a"], 2, 5000));
+    broadcasts.push_user_without_compact(user("key", &["a"], 3, 50));
+    broadcasts.push_user_without_compact(removal(&[], 4, Removed::Key));
+    assert_eq!(lens(broadcasts.fetch(9000, [2; 2], false)), [51, 2]);
 }
 
 #[test]

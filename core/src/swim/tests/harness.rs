@@ -462,5 +462,15 @@ pub(super) fn news(key: &str, payload: Bytes, local: bool) -> UserBroadcast {
     let content = vec![format!("{payload:?}")];
     let beats = Vec::new();
     let retires = Vec::new();
-    UserBroadcast { key: Arc::from(key), content, version: 1, local, annulus_only: false, payload, beats, retires, removes: None }
+    UserBroadcast {
+        key: Arc::from(key),
+        content,
+        version: 1,
+        local,
+        annulus_only: false,
+        payload,
+        beats,
+        retires,
+        removes: None,
+    }
 }

@@ -41,7 +41,7 @@ impl GossipStore {
     /// Builds a message that asks a peer to save the current state of the claimed key on its disk.
     #[must_use]
     pub fn save_request(&self, from: NodeName, claim: &Claim, id: u64) -> Option<Bytes> {
-        let pairs = claim.pairs(&self.state_or_absence(&claim.key)?);
+        let pairs = claim.pairs(&self.claimed_state(claim)?);
         Some(Compact { from, body: CompactMessage::Save { id, pairs } }.encode())
     }
 
@@ -60,14 +60,14 @@ impl GossipStore {
         let pair = ExtendedPair::from_bytes(pair).map_err(|_| RowFault::Undecodable)?;
         self.accept_time(now, &pair);
 
-        let was_known = self.contents.current_version(key) > 0;
+        let was_known = self.contents.current_version(key) > 0 || self.keyless(key).is_some();
         let before = self.stats;
         let is_lowered = limits.exceed(&self.config);
         self.trusts_row = !is_lowered;
         self.merge_pair(now, Ok(pair), Origin::RemoteQuiet, MessageWay::PushPull);
         self.trusts_row = false;
 
-        let is_known = self.contents.current_version(key) > 0;
+        let is_known = self.contents.current_version(key) > 0 || self.keyless(key).is_some();
         let after = &self.stats;
         if after.panicked + after.quarantined != before.panicked + before.quarantined {
             return Err(RowFault::Panicked);
@@ -111,7 +111,9 @@ impl GossipStore {
     /// Marks all keys of a scope as changed.
     pub(crate) fn rewrite(&self, scope: &Scope) {
         let mut state = self.contents.lock();
-        let keys: Vec<_> = state.in_scope(scope, "").map(|(key, slot)| (key.clone(), slot.route().clone())).collect();
+        let known = state.in_scope(scope, "").map(|(key, slot)| (key, slot.route()));
+        let keyless = state.keyless.in_scope(scope, "").map(|(key, keyless)| (key, &keyless.codec.route));
+        let keys: Vec<_> = known.chain(keyless).map(|(key, route)| (key.clone(), route.clone())).collect();
         state.journal.get_or_insert_default().changed.extend(keys);
     }
 
@@ -126,6 +128,7 @@ impl GossipStore {
             key: key.clone(),
             route: route.clone(),
             slot: state.entries.get(key).cloned(),
+            keyless: state.keyless.get(key).map(|keyless| keyless.pair(key).to_bytes()),
         };
         journal.writing.iter().map(row).collect()
     }

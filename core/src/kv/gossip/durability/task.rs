@@ -33,7 +33,7 @@ pub enum Task {
 pub enum Outcome {
     /// The disk's records. A new disk has none.
     Opened(Vec<Record>),
-    /// Encoded pairs by key, or none after the last one.
+    /// Encoded pairs by key, or none after the last one. Both pairs of a [`Row`] are in the same result.
     Read(Vec<(String, Bytes)>),
     /// The batch will survive a power cut.
     Written,
@@ -85,6 +85,9 @@ pub struct Replaced {
 pub struct Row {
     /// The key.
     pub key: Arc<str>,
+    /// A further encoded pair with the key's tombstones that belong to no content. Earlier releases would reject it, so
+    /// it must be stored where they do not look, and read after the key's own pair.
+    pub keyless: Option<Bytes>,
     pub(crate) route: Arc<Route>,
     pub(crate) slot: Option<Slot>,
 }

@@ -51,7 +51,9 @@ impl GossipStore {
             },
             committed => committed,
         };
-        committed.map(drop).map_err(|error| self.failure(key, &error))
+        committed.map_err(|error| self.failure(key, &error))?;
+        self.settle_keyless(now, key);
+        Ok(())
     }
 
     /// Returns the state to delete for a key whose content is unknown. Returns `None` if the key is invalid, or if its

@@ -6,10 +6,13 @@
 //!
 //! 1. A delete of a key that looks deleted is a new delete.
 //! 2. Removing an entry that looks absent leaves a tombstone.
-//! 3. If the whole key looks absent, the tombstone waits at its writer for a creation from before it.
+//! 3. A missing or deleted key keeps the [tombstones](super::keyless) that follow its last delete.
 //! 4. A node that learns of a delete within [`CONNECTED`] repeats its own entries that are stamped after it.
 //! 5. A copy that was created both before and after a delete keeps only the entries that are stamped after it. If its
 //!    type has no stamps, it is discarded.
+//!
+//! Rules 3 and 5 are part of the [join of two rows](super::row::join). Rule 4 needs the writer's memory, because only
+//! the writer knows whether it was cut off.
 //!
 //! Stamps decide only between changes that did not see each other. A delete is dated after the entries that it saw, and
 //! a key that was created after it keeps all its entries. Where a change cannot be repeated, the node records the loss
@@ -17,15 +20,13 @@
 
 use std::time::Duration;
 
-use super::combine;
 use super::update::Update;
 use crate::clock::Now;
 use crate::kv::codec::KeyCodec;
+use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
-use crate::kv::gossip::state::races::Waiting;
 use crate::kv::gossip::state::stored::{OwnChange, Stored, is_recent};
-use crate::kv::gossip::{GossipStore, Output};
 use crate::kv::types::lww_map::micros;
 use crate::kv::value::Value;
 
@@ -47,11 +48,6 @@ pub(super) fn delete_time(seen: &Value, now: Now) -> i64 {
 /// Returns `true` unless a removal at `removed` is known to follow a change at `changed`. Times are microseconds.
 pub(crate) fn may_precede(removed: i64, changed: i64, now: Now) -> bool {
     removed < changed || removed > micros(now) + TOLERANCE_MICROS
-}
-
-/// Returns the entries that are stamped after the last delete, or `None` if the type has no stamps.
-pub(super) fn after_delete(value: &Value, latest: Liveness) -> Option<Value> {
-    value.with_stamps(|stamp| stamp > latest.delete_micros)
 }
 
 /// Returns the latest stamp up to `limit`.
@@ -97,14 +93,6 @@ impl GossipStore {
         self.lookup(key)
     }
 
-    /// Keeps tombstones for rule 3.
-    pub(super) fn await_creation(&self, now: Now, key: &str, tombstones: Value) {
-        let earlier = self.contents.lock().races.waiting.remove(key);
-        let joined = earlier.and_then(|earlier| earlier.tombstones.join(&tombstones, now).ok());
-        let tombstones = joined.map_or(tombstones, |joined| joined.value);
-        let _expired = self.contents.lock().races.wait(key, Waiting { tombstones, last: now.mono });
-    }
-
     /// Records the loss if a peer's `change` of `stored` removes entries that this node wrote after the removal.
     pub(super) fn follow_entry_removals(&self, now: Now, key: &str, stored: &Stored, change: &Value) {
         let Some(own) = stored.own.as_ref().filter(|_| !stored.liveness.deleted) else { return };
@@ -118,14 +106,6 @@ impl GossipStore {
         }
     }
 
-    /// Applies rules 3 and 4 after a peer's update has created a key or changed the liveness that it had `earlier`.
-    pub(super) fn follow_liveness(&mut self, now: Now, key: &str, earlier: Option<&Stored>) {
-        if let Some(earlier) = earlier.filter(|earlier| !earlier.liveness.deleted) {
-            self.follow_delete(now, key, earlier);
-        }
-        self.remove_awaited(now, key);
-    }
-
     /// Deletes a key that rule 5 has emptied. This applies only if `copy` was created in the millisecond after its
     /// cutoff, because such a creation may be dated ahead and so may really precede the delete.
     pub(super) fn finish_delete(&mut self, now: Now, key: &str, copy: Liveness) {
@@ -134,13 +114,12 @@ impl GossipStore {
             let liveness = stored.liveness.deleted_at(0);
             let value = stored.value.clone();
             let update = Update { value: &value, bytes: None, liveness, horizon: 0 };
-            // What remains are removals after the delete.
-            self.await_creation(now, key, value.clone());
             let _ = self.merge_remote(now, key, stored.codec.clone(), update, Some(stored), Origin::Remote);
         }
     }
 
-    fn follow_delete(&mut self, now: Now, key: &str, earlier: &Stored) {
+    /// Applies rule 4 after a peer's update has changed the liveness that a live key had `earlier`.
+    pub(super) fn follow_delete(&mut self, now: Now, key: &str, earlier: &Stored) {
         let Some((own, current)) = earlier.own.as_ref().zip(self.lookup(key)) else { return };
         let deleted_at = current.liveness.delete_time();
         let has_survived = !current.liveness.deleted && !current.liveness.discards(earlier.liveness);
@@ -177,8 +156,7 @@ impl GossipStore {
         };
         let Some(change) = change.filter(|change| !change.is_empty()) else { return true };
         let Some(latest) = latest_stamp(&change.without_tombstones(None).0, i64::MAX) else {
-            self.await_creation(now, key, change);
-            return true;
+            return self.merge_keyless(now, key, &current.codec, Some(change), Origin::Local).is_ok();
         };
 
         let update = Update { value: &change, bytes: None, liveness: current.liveness.repeated(latest), horizon: 0 };
@@ -191,33 +169,5 @@ impl GossipStore {
         stored.own = Some(OwnChange { change, ..own.clone() });
         self.put_back(key, stored);
         true
-    }
-
-    /// Writes the waiting tombstones that are later than the oldest content of a live key.
-    pub(super) fn remove_awaited(&mut self, now: Now, key: &str) {
-        let Some(waiting) = self.contents.lock().races.waiting.get(key).map(|one| one.tombstones.clone()) else {
-            return;
-        };
-        let Some(stored) = self.lookup(key).filter(|stored| !stored.liveness.deleted) else { return };
-        let since = stored.liveness.since_micros;
-        let Some(due) = waiting.with_stamps(|stamp| stamp >= since).filter(|due| !due.is_empty()) else { return };
-
-        let _replaced = self.contents.lock().races.waiting.remove(key);
-        if let Some(rest) = waiting.with_stamps(|stamp| stamp < since).filter(|rest| !rest.is_empty()) {
-            self.await_creation(now, key, rest);
-        }
-        let Ok(written) = self.write(now, key, stored.codec.clone(), Some(stored), &due, combine::merged) else {
-            return;
-        };
-        // The write records only what it has changed. Rule 4 also needs the tombstones that the key had already.
-        if let Some(mut stored) = self.lookup(key) {
-            stored.own = Some(OwnChange::with(stored.own, &due, &stored.codec, now));
-            self.put_back(key, stored);
-        }
-        if let Some(done) = written {
-            let mut state = self.contents.lock();
-            state.races.fate_mut(key).repeated = done.version;
-            state.outputs.push_back(Output::Amended { key: key.into(), change: done.change });
-        }
     }
 }

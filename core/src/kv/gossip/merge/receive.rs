@@ -62,6 +62,21 @@ impl GossipStore {
             }
             return Ok(());
         };
+        let is_only_keyless = pair.is_absent() && !pair.added.keyless_tombstones.is_empty();
+        if !is_only_keyless {
+            self.merge_key(now, pair, codec.clone(), origin)?;
+        }
+        self.merge_keyless_of(now, pair, &codec, origin)
+    }
+
+    /// Merges a pair's liveness, content and old tombstones.
+    fn merge_key(
+        &mut self,
+        now: Now,
+        pair: &ExtendedPair,
+        codec: Arc<KeyCodec>,
+        origin: Origin,
+    ) -> Result<(), Rejection> {
         let Ok(liveness) = Liveness::of(pair, &codec) else {
             self.stats.invalid_time += 1;
             return Ok(());
@@ -92,6 +107,7 @@ impl GossipStore {
             None if no_content || liveness.expired(now, self.config.obsolete_timeout) => {
                 if is_kept_delete {
                     self.keep_delete(now, &pair.key, codec, liveness);
+                    self.settle_keyless(now, &pair.key);
                 }
                 return Ok(());
             }

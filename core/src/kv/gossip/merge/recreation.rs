@@ -55,7 +55,9 @@ impl GossipStore {
         if self.all_discard(&codec) {
             let next = Stored { codec, ..stored.restarted(stored.liveness.replaced(now, &stored.codec), now) };
             let committed = self.commit(now, key, next, Merged::whole(value.clone()), None, Origin::Local);
-            return committed.map(|_| true).map_err(|error| self.failure(key, &error));
+            committed.map_err(|error| self.failure(key, &error))?;
+            self.settle_keyless(now, key);
+            return Ok(true);
         }
         if !can_write(&*codec, &stored.value, value, now).map_err(|error| StoreError::of_value(key, error))? {
             let reason = "the old content would be merged back, because the key is a ring or a member runs another \

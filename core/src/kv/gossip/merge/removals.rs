@@ -20,7 +20,7 @@
 //!
 //! Old tombstones travel in a field that earlier versions skip. A raw read may show one until its key next changes.
 
-mod entries;
+pub(super) mod entries;
 mod fleet;
 mod keys;
 
@@ -29,7 +29,6 @@ use std::time::{Duration, Instant};
 use super::combine;
 use crate::clock::Now;
 use crate::kv::codec::KeyCodec;
-use crate::kv::gossip::state::stored::Stored;
 use crate::kv::gossip::{GossipConfig, GossipStore};
 
 /// Old removals expire in this many batches per window. All nodes drop a batch at the same time, so their digests stay
@@ -47,6 +46,11 @@ impl GossipConfig {
         u32::try_from(self.removal_window.as_secs()).unwrap_or(u32::MAX).into()
     }
 
+    /// Returns the bytes that old tombstones may take. Keyless tombstones may take as many again.
+    pub(super) const fn tombstone_budget(&self) -> usize {
+        self.max_bytes / BUDGET_DIVISOR
+    }
+
     pub(crate) fn batch_secs(&self) -> i64 {
         (self.window_secs() / BATCHES).max(1)
     }
@@ -58,7 +62,7 @@ impl GossipConfig {
     }
 
     /// Returns the Unix time in seconds before which tombstones are old.
-    fn old_before(&self, now: Now) -> i64 {
+    pub(super) fn old_before(&self, now: Now) -> i64 {
         combine::expiry(now, self.left_timeout).unwrap_or(0).max(0)
     }
 }
@@ -83,14 +87,14 @@ impl GossipStore {
     }
 
     /// Returns the Unix time in seconds before which removals expire.
-    fn expires_before(&self, now: Now) -> i64 {
+    pub(super) fn expires_before(&self, now: Now) -> i64 {
         if self.contents.lock().fleet.holds_expiry() { 0 } else { self.config.window_start(now) }
     }
 
     /// Drops the oldest removals of one key if they have left the window or exceed the budget. Returns the bytes
     /// visited, or `None` if nothing is due.
     pub(crate) fn expire_oldest(&mut self, now: Now) -> Option<usize> {
-        if self.expire_oldest_delete(now) {
+        if self.expire_oldest_delete(now) || self.expire_oldest_keyless(now) {
             return Some(0);
         }
 
@@ -109,15 +113,15 @@ impl GossipStore {
     }
 
     /// Records that removals before `horizon` were dropped, if that shortens the window.
-    fn record_drop(&self, now: Now, key: &str, stored: &Stored, horizon: i64) {
+    pub(super) fn record_drop(&self, now: Now, key: &str, codec: &KeyCodec, is_delete: bool, horizon: i64) {
         let until = horizon + self.config.window_secs();
-        if until > now.unix_secs() + TOLERANCE_SECS && self.keeps_removals(&stored.codec) {
-            self.contents.lock().ledger.record_drop(key, stored.liveness.deleted, horizon, until);
+        if until > now.unix_secs() + TOLERANCE_SECS && self.keeps_removals(codec) {
+            self.contents.lock().ledger.record_drop(key, is_delete, horizon, until);
         }
     }
 
     fn is_over_budget(&self) -> bool {
-        self.contents.lock().ledger.bytes > self.config.max_bytes / BUDGET_DIVISOR
+        self.contents.lock().ledger.bytes > self.config.tombstone_budget()
     }
 
     /// Returns when the next batch of old removals leaves the window, or `None` if there are none.

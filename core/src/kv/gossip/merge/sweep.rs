@@ -62,7 +62,7 @@ impl GossipStore {
         let mut state = self.contents.lock();
         state.sweep_after = None;
         state.next_sweep = expiry;
-        if !state.unsettled.is_empty() {
+        if !state.unsettled.is_empty() || state.keyless.oldest().is_some() {
             state.sweep_by(self.config.sweep_interval().map(|interval| now.mono + interval));
         }
     }
@@ -96,6 +96,9 @@ impl GossipStore {
         state.stats = self.stats;
         drop(state);
         self.digests.forget(&key.into());
+        if self.keyless(key).is_some() {
+            self.digests.mark_changed(&key.into());
+        }
         if let Some(purged) = purged {
             self.remember_cutoff(key, &purged);
         }

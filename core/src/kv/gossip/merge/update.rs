@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::combine::{self, Merged};
-use super::order;
+use super::row::{self, Row};
 use super::write::CommitError;
 use crate::clock::Now;
 use crate::kv::cbor::earlier_releases::beside_earlier_releases;
@@ -53,50 +53,60 @@ impl GossipStore {
         key: &str,
         codec: Arc<KeyCodec>,
         update: Update<'_>,
-        mut stored: Option<Stored>,
+        stored: Option<Stored>,
         origin: Origin,
     ) -> Result<(), Rejection> {
-        let sent = update.liveness;
-        let latest = stored.as_ref().map_or(sent, |stored| stored.liveness.merge(sent, &codec));
-        let is_settled = stored.as_ref().is_some_and(|stored| stored.liveness == latest) && !latest.splits(sent);
-        if is_settled || !codec.holds_values() {
+        // Nearly every update is of a new key, or agrees with the stored one on its creation.
+        let is_settled = || match &stored {
+            Some(stored) => stored.liveness == update.liveness,
+            None => self.contents.lock().keyless.get(key).is_none(),
+        };
+        if !codec.holds_values() || is_settled() {
             return self.join_update(now, key, codec, update, stored, origin);
         }
 
-        // Only one side can be split, because the other has brought the delete.
-        let earlier = stored.clone();
-        let mut split_copy = None;
-        let mut value = update.value.clone();
+        let local = self.row(key, stored.as_ref());
+        let content = (!update.liveness.deleted).then(|| update.value.clone());
+        let mut sent = Row { liveness: update.liveness, content, keyless: None };
+        let latest = local.liveness.merge(sent.liveness, &codec);
         // The sender would reject a delete that has expired, so the two copies would never become equal.
-        let has_expired = |delete: Liveness| {
-            delete.expired(now, self.config.obsolete_timeout) && !self.keeps_delete(now.unix_secs(), &codec, delete)
-        };
-        if latest.splits(sent) && !earlier.as_ref().is_some_and(|earlier| has_expired(earlier.liveness)) {
-            let Some(part) = order::after_delete(update.value, latest) else { return Ok(()) };
-            split_copy = Some(sent);
-            value = part;
-        } else if let Some(old) = stored.as_mut().filter(|old| latest.splits(old.liveness)) {
-            if let Some(part) = order::after_delete(&old.value, latest) {
-                split_copy = Some(old.liveness);
-                value = if latest.ignores(sent) { part } else { codec.join(&part, &value, now)?.value };
-            }
+        if latest.splits(sent.liveness) && self.is_forgotten(now, &codec, local.liveness) {
+            sent.liveness = latest;
+        }
+        let split_copy = [sent.liveness, local.liveness].into_iter().find(|copy| latest.splits(*copy));
+        let joined = row::join(&local, &sent, &codec, now)?;
+
+        let mut next = stored.clone();
+        if let Some(old) = next.as_mut().filter(|old| latest.splits(old.liveness)) {
             // The old content and its creation give way to the update.
             old.liveness = Liveness::default();
         }
-
-        let update = match split_copy {
-            Some(_) => Update { value: &value, bytes: None, liveness: latest, ..update },
-            None => update,
+        let update = match &joined.added {
+            Some(added) if !added.is_same(update.value) => {
+                Update { value: added, bytes: None, liveness: joined.liveness, ..update }
+            }
+            None if latest.splits(sent.liveness) => return Ok(()),
+            _ => update,
         };
-        self.join_update(now, key, codec, update, stored, origin)?;
-        self.follow_liveness(now, key, earlier.as_ref());
-        if let Some(copy) = split_copy {
+        self.join_update(now, key, codec.clone(), update, next, origin)?;
+        let version = stored.as_ref().map_or(0, |stored| stored.version);
+        self.keep_joined(now, key, &codec, &joined, version, origin);
+        if let Some(earlier) = stored.as_ref().filter(|earlier| !earlier.liveness.deleted) {
+            self.follow_delete(now, key, earlier);
+        }
+        if let Some(copy) = split_copy.filter(|_| joined.liveness == latest) {
             self.finish_delete(now, key, copy);
         }
         Ok(())
     }
 
-    fn join_update(
+    /// Returns `true` for a delete that has expired and is not kept for the removal window.
+    fn is_forgotten(&self, now: Now, codec: &KeyCodec, delete: Liveness) -> bool {
+        delete.expired(now, self.config.obsolete_timeout) && !self.keeps_delete(now.unix_secs(), codec, delete)
+    }
+
+    /// Merges an update into the content that survives it.
+    pub(super) fn join_update(
         &mut self,
         now: Now,
         key: &str,

@@ -1,10 +1,12 @@
 //! Local writes, and the commit step that all changes go through.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::combine::{self, Merged};
+use super::removals::entries::removes_part;
 use super::withdrawal::{removed_entries, removed_key};
 use crate::clock::Now;
 use crate::kv::codec::{Codec, CodecError, KeyCodec};
@@ -74,7 +76,10 @@ impl GossipStore {
     ) -> Result<CasOutcome, StoreError> {
         let is_missing = stored.as_ref().is_none_or(|stored| stored.liveness.deleted);
         if is_missing && codec.holds_values() && new.removes_only_absent(None, now) {
-            self.await_creation(now, key, new.clone());
+            // A value of another type must fail as it does in a key that exists.
+            codec.encode(new).map_err(|error| self.failure(key, &error.into()))?;
+            let stored = self.merge_keyless(now, key, &codec, Some(new.clone()), Origin::Local);
+            stored.map_err(|_| self.failure(key, &CommitError::Encode))?;
             return Ok(CasOutcome::Unchanged);
         }
 
@@ -102,15 +107,17 @@ impl GossipStore {
             Some(stored) => Stored { codec, ..stored.clone() },
             None => new_key(codec, incoming.clone(), Liveness::default()),
         };
+        let creation_time = || self.creation_time(now, key, incoming);
         let merged = match &stored {
             None => {
                 // Timestamp the creation, so that an in-flight delete of an earlier key of this name cannot remove it.
-                next.liveness = Liveness::purged(self.contents.lock().purged_ahead).created(now, &rules);
+                let purged = Liveness::purged(self.contents.lock().purged_ahead);
+                next.liveness = purged.created(creation_time(), &rules);
                 self.restore_cutoff(now, key, &mut next);
                 combine::first(&*rules, incoming, now)
             }
             Some(stored) if stored.liveness.deleted => {
-                next.liveness = stored.liveness.created(now, &rules).merge(stored.liveness, &rules);
+                next.liveness = stored.liveness.created(creation_time(), &rules).merge(stored.liveness, &rules);
                 if self.all_discard(&rules) || stored.is_old_delete() {
                     next = next.restarted(next.liveness, now);
                     combine::first(&*rules, incoming, now)
@@ -129,9 +136,19 @@ impl GossipStore {
         let committed =
             self.commit(now, key, next, merged, None, Origin::Local).map_err(|error| self.failure(key, &error))?;
         if stored.is_none_or(|stored| stored.liveness.deleted) {
-            self.remove_awaited(now, key);
+            self.settle_keyless(now, key);
         }
         Ok(Some(committed))
+    }
+
+    /// Returns the time for a key's creation. It follows the keyless tombstones that would otherwise remove a part of
+    /// `written`, because this node has seen them, whatever the clocks say.
+    fn creation_time(&self, now: Now, key: &str, written: &Value) -> Now {
+        let Some(keyless) = self.keyless(key).filter(|keyless| removes_part(&keyless.tombstones, written, now)) else {
+            return now;
+        };
+        let after = Duration::from_millis(keyless.latest_micros.unsigned_abs() / 1000 + 1);
+        Now { unix: now.unix.max(after), ..now }
     }
 
     pub(crate) fn failure(&self, key: &str, error: &CommitError) -> StoreError {

@@ -344,11 +344,9 @@ impl GossipStore {
 
     /// Encodes the named entries of a value, or the whole value if it has no per-entry digests.
     fn part(&self, key: &str, names: &[Arc<str>]) -> Option<Bytes> {
-        let stored = self.lookup(key)?;
-        let value = match self.digests.roll(key).filter(|_| !stored.liveness.deleted) {
-            Some(roll) => roll.part(&stored.value, names)?,
-            None => return self.encoded(key),
-        };
+        let live = self.lookup(key).filter(|stored| !stored.liveness.deleted);
+        let Some((stored, roll)) = live.zip(self.digests.roll(key)) else { return self.encoded(key) };
+        let value = roll.part(&stored.value, names)?;
         Some(stored.pair(key, &value).ok()?.to_bytes())
     }
 

@@ -108,6 +108,11 @@ impl Digests {
         }
     }
 
+    /// Like [`Digests::invalidate`], also for a key that has no digest yet.
+    pub(crate) fn mark_changed(&mut self, key: &Arc<str>) {
+        self.changed.insert(key.clone());
+    }
+
     /// Removes and returns the next key whose digest is out of date.
     pub(crate) fn next_changed(&mut self) -> Option<Arc<str>> {
         self.changed.pop_first()

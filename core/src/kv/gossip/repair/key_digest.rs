@@ -16,29 +16,44 @@ const MAX_DIGEST_BYTES: usize = 4 << 20;
 /// The least that one key counts towards that size.
 const MIN_KEY_BYTES: usize = 2 << 10;
 
+/// The digest of a key's content or of its keyless tombstones. The key's digest is their sum.
+#[derive(Clone, Copy)]
+struct PartDigest {
+    digest: u64,
+    hashed_bytes: usize,
+}
+
 impl GossipStore {
     /// Computes the digests of the values that changed. Returns `false` if the work exceeds the budget for one step.
     pub(crate) fn update_digests(&mut self) -> bool {
         let mut room = MAX_DIGEST_BYTES;
         while let Some(key) = self.digests.next_changed() {
-            let stored = self.lookup(&key);
-            let bytes = stored.as_ref().and_then(|stored| self.compared_bytes(&key, stored));
-            let Some((stored, bytes)) = stored.zip(bytes) else {
-                self.digests.whole(&key, None);
-                continue;
-            };
-
-            let digest = digest_of([key.as_bytes(), stored.codec.id().as_bytes(), &bytes]) as u64;
-            // A node that missed a recreation with equal content must learn of it, or its writes would be discarded.
-            // Earlier versions do not know the cutoff, so their digests would never match one that includes it.
-            let cutoff = if self.merging_peers == MergingPeers::Annulus { 0 } else { stored.liveness.cutoff };
-            self.digests.whole(&key, Some(digest.wrapping_add_signed(cutoff)));
-            match room.checked_sub(bytes.len().max(MIN_KEY_BYTES)) {
+            let parts = [self.stored_digest(&key), self.keyless_digest(&key)];
+            let parts = parts.into_iter().flatten();
+            let digest = parts.clone().map(|part| part.digest).reduce(u64::wrapping_add);
+            self.digests.whole(&key, digest);
+            match room.checked_sub(parts.map(|part| part.hashed_bytes.max(MIN_KEY_BYTES)).sum()) {
                 Some(left) => room = left,
                 None => return false,
             }
         }
         true
+    }
+
+    fn stored_digest(&self, key: &str) -> Option<PartDigest> {
+        let stored = self.lookup(key)?;
+        let bytes = self.compared_bytes(key, &stored)?;
+        let digest = digest_of([key.as_bytes(), stored.codec.id().as_bytes(), &bytes]) as u64;
+        // A node that missed a recreation with equal content must learn of it, or its writes would be discarded.
+        // Earlier versions do not know the cutoff, so their digests would never match one that includes it.
+        let cutoff = if self.merging_peers == MergingPeers::Annulus { 0 } else { stored.liveness.cutoff };
+        Some(PartDigest { digest: digest.wrapping_add_signed(cutoff), hashed_bytes: bytes.len() })
+    }
+
+    fn keyless_digest(&self, key: &str) -> Option<PartDigest> {
+        let keyless = self.shared_keyless(key).filter(|keyless| self.keeps_removals(&keyless.codec))?;
+        let digest = digest_of([key.as_bytes(), keyless.codec.id().as_bytes(), b"keyless", &keyless.encoded]) as u64;
+        Some(PartDigest { digest, hashed_bytes: keyless.encoded.len() })
     }
 
     /// Returns the bytes that stand for a key, or `None` if it has no digest. Removals count only while the removal
@@ -55,7 +70,7 @@ impl GossipStore {
         };
         let has_earlier = self.is_beside_earlier_version();
         if left_out == 0 && stored.retained.is_empty() && !has_earlier {
-            return Some(KeyValuePair::from_bytes(self.encoded(key)?).ok()?.value);
+            return Some(KeyValuePair::from_bytes(self.encoded_stored(key)?).ok()?.value);
         }
         beside_earlier_releases(has_earlier, || stored.codec.encode(&compared)).ok().map(Bytes::from)
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::duplicates::message_marker;
 use crate::clock::Now;
 use crate::kv::gossip::merge::combine;
+use crate::kv::gossip::merge::keyless::QUEUE_SUFFIX;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::history::Direction;
 use crate::kv::gossip::state::stored::{Stored, is_recent};
@@ -44,15 +45,23 @@ impl GossipStore {
             let state = self.contents.lock();
             let recent =
                 state.entries.iter().filter(|(_, slot)| slot.own().is_some_and(|own| is_recent(own.last, now)));
-            recent.map(|(key, _)| key.clone()).collect()
+            let keyless = state.keyless.iter().filter(|(_, keyless)| keyless.is_own(now));
+            let keyless = keyless.map(|(key, _)| format!("{key}{QUEUE_SUFFIX}").into());
+            recent.map(|(key, _)| key.clone()).chain(keyless).collect()
         };
         for key in recent {
             self.rebroadcast(now, key);
         }
     }
 
-    /// Queues this node's recent changes to one key for broadcast again, as far as the key still has them.
+    /// Queues this node's recent changes to one key for broadcast again, as far as the key still has them. `key` is
+    /// the [`UserBroadcast::key`] of the earlier broadcast.
     pub fn rebroadcast(&mut self, now: Now, key: Arc<str>) {
+        if let Some(name) = key.strip_suffix(QUEUE_SUFFIX)
+            && let Some(keyless) = self.keyless(name)
+        {
+            self.broadcast_keyless(name, &keyless.tombstones, true);
+        }
         let Some(stored) = self.lookup(&key) else { return };
         let Some(change) = stored.remaining_own_change(now) else { return };
         let change = match combine::expiry(now, self.config.left_timeout) {

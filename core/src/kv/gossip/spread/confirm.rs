@@ -3,9 +3,8 @@
 //! A peer that knows of an earlier removal that the writer has missed responds with its own state instead. The writer
 //! then [repeats the change](crate::kv::gossip::merge::order) and asks again, or reports it as discarded.
 //!
-//! A writer that removes entries from a key that it lacks has no change to send. It asks its peers to confirm that they
-//! lack the key too, with a delete that has no time. A peer that has the key responds with it, and the writer then
-//! applies its removal and asks again. Unless all members confirm, the writer creates the key with only the tombstones.
+//! A request also carries the key's [keyless tombstones](crate::kv::gossip::merge::keyless). If some member does not
+//! store those, the writer [asks about the key's absence](super::absence) instead.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
@@ -13,6 +12,7 @@ use prost::Message as _;
 use crate::clock::Now;
 use crate::kv::codec::Codec as _;
 use crate::kv::gossip::merge::combine;
+use crate::kv::gossip::merge::keyless::with_keyless;
 use crate::kv::gossip::merge::order::may_precede;
 use crate::kv::gossip::merge::receive::decode;
 use crate::kv::gossip::state::Origin;
@@ -20,7 +20,7 @@ use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::state::stored::{Stored, is_recent};
 use crate::kv::gossip::{GossipStore, MessageWay, Output};
-use crate::kv::pair::{ExtendedPair, Extension, KeyValuePair, PairError, append_state};
+use crate::kv::pair::{ExtendedPair, Extension, PairError, append_state};
 use crate::kv::store::CasOutcome;
 use crate::kv::types::lww_map::micros;
 use crate::kv::value::Value;
@@ -35,6 +35,8 @@ pub struct Claim {
     /// `None` stands for the key's whole state.
     change: Option<Value>,
     asked_micros: i64,
+    /// Whether the key had keyless tombstones that all members store when the confirmation began.
+    has_keyless: bool,
 }
 
 /// The error for a change that an earlier removal has discarded.
@@ -42,7 +44,7 @@ pub struct Claim {
 pub struct Discarded;
 
 /// What a peer does with a request.
-enum Response {
+pub(super) enum Response {
     Acknowledge,
     /// The writer has missed a removal, or the creation that its own removal applies to.
     SendState,
@@ -50,6 +52,12 @@ enum Response {
 }
 
 impl Claim {
+    /// Returns `true` if only members that store keyless tombstones may confirm the change.
+    #[must_use]
+    pub const fn has_keyless(&self) -> bool {
+        self.has_keyless
+    }
+
     /// Returns the pairs of a request for an encoded `pair`.
     pub(crate) fn pairs(&self, pair: &[u8]) -> Bytes {
         let asked = Extension { asked_micros: self.asked_micros, ..Extension::default() };
@@ -72,31 +80,8 @@ impl GossipStore {
 
     /// Returns `true` if this node has recently removed entries from a key that it lacks.
     #[must_use]
-    pub fn has_waiting_removal(&self, now: Now, key: &str) -> bool {
-        self.contents.lock().races.waiting.get(key).is_some_and(|waiting| is_recent(waiting.last, now))
-    }
-
-    /// Returns the tombstones of such a removal, unless the key has arrived or a later delete has made them needless.
-    #[must_use]
-    pub fn unstored_removal(&self, now: Now, key: &str) -> Option<Value> {
-        let state = self.contents.lock();
-        let waiting = state.races.waiting.get(key).filter(|waiting| is_recent(waiting.last, now))?;
-        let deleted_at = match state.entries.get(key).map(Slot::liveness) {
-            Some(held) if held.deleted => held.delete_time(),
-            Some(_) => return None,
-            None => 0,
-        };
-        let tombstones = waiting.tombstones.clone();
-        drop(state);
-        tombstones.with_stamps(|stamp| stamp > deleted_at).filter(|later| !later.is_empty())
-    }
-
-    /// Returns `true` if a failed member or this node's disk may have keys that no member has in memory.
-    #[must_use]
-    pub fn may_miss_keys(&self, now: Now) -> bool {
-        let state = self.contents.lock();
-        let reach = state.doubts.record.roster.reach(&state.fleet.current);
-        self.is_loading || reach.live < reach.total || state.fleet.misses_peer_since(self.config.window_start(now))
+    pub fn has_keyless_removal(&self, now: Now, key: &str) -> bool {
+        self.contents.lock().keyless.get(key).is_some_and(|keyless| keyless.is_own(now))
     }
 
     /// Begins the confirmation of a write that reported no change. Returns `None` unless this node has recently removed
@@ -104,7 +89,7 @@ impl GossipStore {
     #[must_use]
     pub fn claim_removals(&self, now: Now, key: &str) -> Option<Claim> {
         let claim = self.claim(now, key, None);
-        if self.has_waiting_removal(now, key) {
+        if self.has_keyless_removal(now, key) {
             return Some(Claim { change: None, ..claim });
         }
         let stored = self.lookup(key).filter(|stored| stored.codec.holds_values() && !stored.liveness.deleted)?;
@@ -116,6 +101,7 @@ impl GossipStore {
     /// Begins the confirmation of a write, or else of this node's last operation on `key`.
     #[must_use]
     pub fn claim(&self, now: Now, key: &str, written: Option<&CasOutcome>) -> Claim {
+        let has_keyless = self.shared_keyless(key).is_some();
         let state = self.contents.lock();
         let slot = state.entries.get(key);
         let mut claim = Claim {
@@ -123,6 +109,7 @@ impl GossipStore {
             version: slot.map_or(0, Slot::version),
             change: slot.and_then(Slot::own).map(|own| own.latest),
             asked_micros: micros(now),
+            has_keyless,
         };
         if let Some(fate) = state.races.fates.get(key).filter(|fate| fate.is_latest_lost) {
             claim.version = fate.key_lost.max(fate.entries_lost);
@@ -181,20 +168,27 @@ impl GossipStore {
     #[must_use]
     pub fn confirm_request(&self, now: Now, claim: &Claim, id: u64) -> Option<Bytes> {
         let pair = match &claim.change {
-            None => self.state_or_absence(&claim.key)?,
+            None => self.claimed_state(claim)?,
             Some(_) if self.lacks(now, claim) => return None,
-            Some(change) => self.pair_with(&claim.key, change)?,
+            Some(change) => self.with_claimed_keyless(claim, Some(self.pair_with(&claim.key, change)?))?,
         };
         self.request(id, claim.pairs(&pair))
     }
 
-    /// Returns the key's encoded pair, or else the pair that states its absence.
-    pub(crate) fn state_or_absence(&self, key: &str) -> Option<Bytes> {
+    /// Returns the encoded pair of the claimed key's whole state, which may be its absence.
+    pub(crate) fn claimed_state(&self, claim: &Claim) -> Option<Bytes> {
+        let key = &claim.key;
         if self.knows(key) {
-            return self.encoded(key);
+            return self.with_claimed_keyless(claim, Some(self.encoded_stored(key)?));
         }
-        let codec = self.codecs.of_key(key)?.id().to_owned();
-        Some(KeyValuePair { key: key.to_owned(), codec, deleted: true, ..KeyValuePair::default() }.to_bytes())
+        let absence = || Some(ExtendedPair::absent(key, self.codecs.of_key(key)?.id()).to_bytes());
+        self.with_claimed_keyless(claim, None).or_else(absence)
+    }
+
+    fn with_claimed_keyless(&self, claim: &Claim, pair: Option<Bytes>) -> Option<Bytes> {
+        // The tombstones of a claimed removal become keyless if an earlier delete arrives meanwhile.
+        let keyless = if claim.has_keyless { self.keyless(&claim.key) } else { self.shared_keyless(&claim.key) };
+        with_keyless(&claim.key, pair, keyless)
     }
 
     fn pair_with(&self, key: &str, change: &Value) -> Option<Bytes> {
@@ -218,7 +212,8 @@ impl GossipStore {
             self.stats.invalid_pair += 1;
             return false;
         };
-        let states_absence = sent.deleted && sent.update_time_millis == 0 && sent.added.asked_micros > 0;
+        let states_absence =
+            sent.is_absent() && sent.added.keyless_tombstones.is_empty() && sent.added.asked_micros > 0;
         let response =
             if states_absence { self.response_to_absence(now, &sent) } else { self.merge_claimed(now, &sent) };
         if matches!(response, Response::SendState)
@@ -231,28 +226,16 @@ impl GossipStore {
         matches!(response, Response::Acknowledge)
     }
 
-    fn response_to_absence(&self, now: Now, pair: &ExtendedPair) -> Response {
-        let has_codec = self.codecs.key_codec_with_id(&pair.key, &pair.codec).is_some();
-        if !has_codec || self.codecs.faults().in_quarantine(&pair.key, now.mono) {
-            return Response::None;
-        }
-        let held = self.contents.lock().entries.get(&pair.key).map(Slot::liveness);
-        match held {
-            Some(held) if !held.deleted && may_precede(held.since_micros, pair.added.asked_micros, now) => {
-                Response::SendState
-            }
-            _ if self.may_miss_keys(now) => Response::None,
-            _ => Response::Acknowledge,
-        }
-    }
-
     fn merge_claimed(&mut self, now: Now, pair: &ExtendedPair) -> Response {
         let refused = self.stats.entries_refused;
         self.merge_pair(now, Ok(pair.clone()), Origin::Remote, MessageWay::Broadcast);
-        match self.lookup(&pair.key) {
-            Some(stored) if self.stats.entries_refused == refused => self.response(now, &stored, pair),
-            _ => Response::None,
+        if self.stats.entries_refused != refused || !self.holds_keyless_of(now, pair) {
+            return Response::None;
         }
+        if pair.is_absent() && !pair.added.keyless_tombstones.is_empty() {
+            return Response::Acknowledge;
+        }
+        self.lookup(&pair.key).map_or(Response::None, |stored| self.response(now, &stored, pair))
     }
 
     /// Decides on a request by comparing its pair with the key after the merge. That is simpler than tracking the many

@@ -7,8 +7,9 @@ use bytes::{Bytes, BytesMut};
 
 use crate::clock::Now;
 use crate::cold::ColdSort as _;
+use crate::kv::codec::Route;
+use crate::kv::gossip::merge::keyless::with_keyless;
 use crate::kv::gossip::state::Origin;
-use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::{GossipStore, LeftOut, LocalState, MessageWay};
 use crate::kv::pair::{STATE_FRAME, StatePairs, append_state, read_state};
 
@@ -70,7 +71,7 @@ impl GossipStore {
     /// out, it is therefore the largest values.
     #[must_use]
     pub fn local_state_within(&self, limit: usize, ours: bool) -> LocalState {
-        self.state_of(limit, |slot| ours || !self.is_annulus_only(slot.route()))
+        self.state_of(limit, |route| ours || !self.is_annulus_only(route))
     }
 
     /// Like [`GossipStore::local_state_within`], for a peer that [transfers pages](crate::kv::gossip::transfer). The
@@ -80,13 +81,14 @@ impl GossipStore {
         let are_few = {
             let state = self.contents.lock();
             let values = state.entries.iter().filter(|(_, slot)| slot.route().holds_values());
-            let mut sizes = values.map(|(key, slot)| key.len() + slot.whole_size());
+            let keyless = state.keyless.iter().map(|(key, keyless)| key.len() + keyless.encoded.len());
+            let mut sizes = values.map(|(key, slot)| key.len() + slot.whole_size()).chain(keyless);
             sizes.try_fold(self.config.first_page_bytes(), usize::checked_sub).is_some()
         };
-        self.state_of(limit, |slot| are_few || !slot.route().holds_values())
+        self.state_of(limit, |route| are_few || !route.holds_values())
     }
 
-    fn state_of(&self, limit: usize, is_wanted: impl Fn(&Slot) -> bool) -> LocalState {
+    fn state_of(&self, limit: usize, is_wanted: impl Fn(&Route) -> bool) -> LocalState {
         let mut entries: Vec<_> = self
             .encoded_entries(is_wanted)
             .into_iter()
@@ -117,21 +119,29 @@ impl GossipStore {
             let mut behind = state.entries.range::<str, _>((from, Bound::Unbounded));
             behind.find(|(_, slot)| slot.open().is_some_and(|stored| stored.encoded.is_none()))?.0.clone()
         };
-        self.encoded(&key);
+        self.encoded_stored(&key);
         Some(key)
     }
 
-    /// Returns the encoded pairs of the wanted keys in key order, and caches the encodings.
-    pub(crate) fn encoded_entries(&self, is_wanted: impl Fn(&Slot) -> bool) -> Vec<(Arc<str>, Bytes)> {
+    /// Returns the encoded pairs of the wanted keys, and caches the encodings.
+    pub(crate) fn encoded_entries(&self, is_wanted: impl Fn(&Route) -> bool) -> Vec<(Arc<str>, Bytes)> {
         let keys: Vec<_> = {
             let state = self.contents.lock();
-            state.entries.iter().filter(|(_, slot)| is_wanted(slot)).map(|(key, _)| key.clone()).collect()
+            let known = state.entries.iter().map(|(key, slot)| (key, slot.route()));
+            let unknown = state.keyless.iter().filter(|(key, _)| state.entries.get(key).is_none());
+            let routes = known.chain(unknown.map(|(key, keyless)| (key, &keyless.codec.route)));
+            routes.filter(|(_, route)| is_wanted(route)).map(|(key, _)| key.clone()).collect()
         };
         keys.into_iter().filter_map(|key| Some((key.clone(), self.encoded(&key)?))).collect()
     }
 
-    /// Returns the encoded pair of a key, and caches it.
+    /// Returns the encoded pair that peers get for a key.
     pub(crate) fn encoded(&self, key: &str) -> Option<Bytes> {
+        with_keyless(key, self.encoded_stored(key), self.shared_keyless(key))
+    }
+
+    /// Returns the encoded pair of a key without its keyless tombstones, and caches it.
+    pub(crate) fn encoded_stored(&self, key: &str) -> Option<Bytes> {
         if let Some(bytes) = self.contents.lock().entries.get(key)?.encoded() {
             return Some(bytes);
         }

@@ -20,6 +20,8 @@ pub struct Fleet {
     pub has_earlier_version: bool,
     /// Whether one of them has a central store as its primary.
     pub has_central_primary: bool,
+    /// Whether this node or a live Annulus member does not announce keyless tombstones, as 0.1.4 and earlier do.
+    pub lacks_keyless: bool,
     /// Whether a member that loads its disk asks all to keep the removals that have left the window.
     pub holds_expiry: bool,
     /// Whether a live member runs another program.
@@ -66,6 +68,11 @@ struct Absence {
 impl FleetView {
     pub(crate) const fn allows_window(&self, annulus_only: bool) -> bool {
         !self.current.lacks_window && (annulus_only || !self.current.has_foreign)
+    }
+
+    /// Returns `true` if every member that receives such values stores keyless tombstones.
+    pub(crate) const fn shares_keyless(&self, annulus_only: bool) -> bool {
+        !self.current.lacks_keyless && (annulus_only || !self.current.has_foreign)
     }
 
     pub(crate) const fn holds_expiry(&self) -> bool {

@@ -15,7 +15,7 @@ use crate::kv::types::lww_map::micros;
 ///
 /// The times only order events. A node timestamps each event after the last one that it knows, regardless of its clock.
 /// A wrong clock therefore never blocks a delete or a creation, and a future timestamp is no reason to refuse a pair.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Liveness {
     /// When the key was last created or deleted, in milliseconds since the Unix epoch, or 0 for never.
     pub(crate) millis: i64,

@@ -55,7 +55,7 @@ pub(crate) struct OwnChange {
 }
 
 /// How long local changes are kept for rebroadcast.
-pub(super) const OWN_CHANGE_LIFETIME: Duration = Duration::from_secs(60);
+const OWN_CHANGE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Returns `true` if a local change that was made at `changed` is still kept.
 pub(crate) fn is_recent(changed: Instant, now: Now) -> bool {

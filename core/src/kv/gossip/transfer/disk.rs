@@ -127,7 +127,7 @@ impl Transfers {
         // Cache the local encoding, which the disk needs anyway. If the broadcast has already brought the change, the
         // merge then finds equal bytes and need not decode the peer's copy.
         if let Some(key) = &key {
-            store.encoded(key);
+            store.encoded_stored(key);
         }
         if store.merge_acked_pair(now, pair, &peer, Some(self.name.clone())) {
             self.add_waiter(now, store, Waiter::new(store, key, Some(peer), id));

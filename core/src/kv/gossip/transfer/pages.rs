@@ -6,8 +6,10 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::message::{Envelope, MAX_PAGE_KEYS, Page, PageRequest, Summary};
+use crate::cold::ColdSort as _;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::state::State;
 use crate::kv::gossip::state::slot::Slot;
 use crate::kv::pair::{STATE_FRAME, append_state};
 
@@ -16,9 +18,11 @@ impl GossipStore {
     pub(super) fn summary(&self, scope: &Scope) -> Summary {
         let state = self.contents.lock();
         let keys = || state.in_scope(scope, "").map(|(key, _)| key);
+        let keyless = || self.only_keyless(&state, scope, "");
+        let sum = || Some(self.digests.sum_of(keys())?.wrapping_add(self.digests.sum_of(keyless())?));
         Summary {
-            keys: keys().count() as u64,
-            sum: if self.is_loading { None } else { self.digests.sum_of(keys()) },
+            keys: keys().chain(keyless()).count() as u64,
+            sum: if self.is_loading { None } else { sum() },
             max_keys: self.config.max_keys as u64,
             max_bytes: self.config.max_bytes as u64,
             ..Summary::default()
@@ -28,7 +32,9 @@ impl GossipStore {
     /// Counts the keys of a scope, including deleted ones, but not those created after `unix_millis`.
     pub(super) fn keys_as_of(&self, scope: &Scope, unix_millis: i64) -> u64 {
         let existed = |slot: &Slot| slot.liveness().deleted || slot.liveness().millis <= unix_millis;
-        self.contents.lock().in_scope(scope, "").filter(|(_, slot)| existed(slot)).count() as u64
+        let state = self.contents.lock();
+        let known = state.in_scope(scope, "").filter(|(_, slot)| existed(slot)).map(|(key, _)| key);
+        known.chain(self.only_keyless(&state, scope, "")).count() as u64
     }
 
     /// Builds the request for the page that follows the key `after`.
@@ -78,6 +84,24 @@ impl GossipStore {
     }
 
     fn next_keys(&self, scope: &Scope, after: &str) -> Vec<Arc<str>> {
-        self.contents.lock().in_scope(scope, after).take(MAX_PAGE_KEYS).map(|(key, _)| key.clone()).collect()
+        let state = self.contents.lock();
+        let known = state.in_scope(scope, after).map(|(key, _)| key).take(MAX_PAGE_KEYS);
+        let keyless = self.only_keyless(&state, scope, after).take(MAX_PAGE_KEYS);
+        let mut keys: Vec<_> = known.chain(keyless).cloned().collect();
+        keys.cold_sort_by(Ord::cmp);
+        keys.truncate(MAX_PAGE_KEYS);
+        keys
+    }
+
+    /// Iterates over the keys of which peers get only keyless tombstones. A transfer treats them like deleted keys.
+    fn only_keyless<'a>(
+        &'a self,
+        state: &'a State,
+        scope: &'a Scope,
+        after: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<str>> {
+        let rows = state.keyless.in_scope(scope, after);
+        let shared = rows.filter(|(_, keyless)| self.shares_keyless(state, &keyless.codec.route));
+        shared.map(|(key, _)| key).filter(|key| state.entries.get(key).is_none())
     }
 }

@@ -226,7 +226,7 @@ impl GossipStore {
             stored.value = stored.value.without_tombstones(Some(cut)).0;
             stored.encoded = None;
             stored.raise_horizon(cut);
-            self.record_drop(now, key, stored, cut);
+            self.record_drop(now, key, &stored.codec, stored.liveness.deleted, cut);
         }
     }
 
@@ -264,7 +264,7 @@ fn without_future_tombstones(value: &Value, now: Now, horizon: i64) -> Value {
 }
 
 /// Returns `true` if a tombstone in `whole` removes a live entry of `change`.
-fn removes_part(whole: &Value, change: &Value, now: Now) -> bool {
+pub(crate) fn removes_part(whole: &Value, change: &Value, now: Now) -> bool {
     let Ok(joined) = whole.join(change, now) else { return false };
     // The first check visits only the change, and nearly always suffices.
     !joined.change.is_some_and(|news| has_live_part(&news, change, now)) && !has_live_part(&joined.value, change, now)

@@ -71,11 +71,16 @@ impl GossipStore {
 
         let rules = |view: &FleetView| [true, false].map(|annulus_only| view.allows_window(annulus_only));
         let before = rules(&state.fleet);
+        let keyless_rules = |view: &FleetView| [true, false].map(|annulus_only| view.shares_keyless(annulus_only));
+        let keyless_before = keyless_rules(&state.fleet);
         if fleet.has_earlier_version != state.fleet.current.has_earlier_version {
             state.entries.keys().for_each(|key| self.digests.invalidate(key));
         }
         let returned = state.fleet.update(now.unix_secs(), fleet);
         let has_changed = rules(&state.fleet) != before;
+        if has_changed || keyless_rules(&state.fleet) != keyless_before {
+            state.keyless.iter().for_each(|(key, _)| self.digests.mark_changed(key));
+        }
         let lacks_window = state.fleet.current.lacks_window;
         drop(state);
 

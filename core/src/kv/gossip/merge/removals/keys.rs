@@ -96,7 +96,7 @@ impl GossipStore {
         let stored = self.lookup(&key).filter(|stored| stored.liveness.expired(now, self.config.obsolete_timeout));
         let Some(stored) = stored else { return false };
 
-        self.record_drop(now, &key, &stored, secs + 1);
+        self.record_drop(now, &key, &stored.codec, true, secs + 1);
         self.purge(&key);
         let ledger = &mut self.contents.lock().ledger;
         ledger.delete_horizon = ledger.delete_horizon.max(secs + 1);

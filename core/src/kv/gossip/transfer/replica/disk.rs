@@ -223,6 +223,7 @@ impl Replica {
         record.limits.get_or_insert(Limits::of(&store.config));
         record.hold_secs = disk.remaining_hold(now).as_secs();
         record.has_keys |= store.contents.lock().in_scope(&self.scope, "").next().is_some();
+        record.has_keys |= store.contents.lock().keyless.in_scope(&self.scope, "").next().is_some();
         record.was_primary |= disk.primary == Some(Primary::Gossip);
         record.doubts = store.contents.lock().doubts.record.part_for(&self.scope.name);
 

@@ -1,0 +1,235 @@
+//! Keyless tombstones: removals of entries whose key is missing or deleted, or was created after them.
+//!
+//! An earlier write of such an entry may still be on its way, or on the disk of a member that is down. The tombstones
+//! are therefore saved, broadcast, repaired and confirmed like any change, although readers see no key. They move into
+//! the key's content once [it is older than they are](super::row::join). Only last-writer-wins types have them.
+//!
+//! They travel in a field that earlier releases skip. While such a release is a member, they are neither sent nor
+//! compared, and stay on the node that made the removal.
+
+mod expiry;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use super::receive::decode;
+use super::row::{self, Entries as _, Joined, Row};
+use super::update::{Rejection, Update};
+use crate::clock::Now;
+use crate::kv::codec::{Codec as _, KeyCodec, Route};
+use crate::kv::gossip::state::keyless::Keyless;
+use crate::kv::gossip::state::liveness::Liveness;
+use crate::kv::gossip::state::stored::{OwnChange, Stored, is_recent};
+use crate::kv::gossip::state::{Origin, State};
+use crate::kv::gossip::{GossipStore, Output};
+use crate::kv::pair::{ExtendedPair, Extension, MAX_VALUE_LEN};
+use crate::kv::value::Value;
+use crate::wire::message::UserBroadcast;
+
+/// Follows the key's name in the broadcast queue. These broadcasts and those of the key must not replace each other.
+pub(crate) const QUEUE_SUFFIX: &str = "\0keyless";
+
+impl GossipStore {
+    /// Returns `true` if the keyless tombstones of this type are sent to the members.
+    pub(crate) fn shares_keyless(&self, state: &State, route: &Route) -> bool {
+        state.fleet.shares_keyless(self.is_annulus_only(route))
+    }
+
+    pub(crate) fn keyless(&self, key: &str) -> Option<Keyless> {
+        self.contents.lock().keyless.get(key).cloned()
+    }
+
+    /// Returns a key's keyless tombstones if they are sent to the members.
+    pub(crate) fn shared_keyless(&self, key: &str) -> Option<Keyless> {
+        let state = self.contents.lock();
+        state.keyless.get(key).filter(|keyless| self.shares_keyless(&state, &keyless.codec.route)).cloned()
+    }
+
+    pub(super) fn row(&self, key: &str, stored: Option<&Stored>) -> Row<Value> {
+        Row {
+            liveness: stored.map(|stored| stored.liveness).unwrap_or_default(),
+            content: stored.filter(|stored| !stored.liveness.deleted).map(|stored| stored.value.clone()),
+            keyless: self.keyless(key).map(|keyless| keyless.tombstones),
+        }
+    }
+
+    /// Merges the keyless tombstones of a peer's pair, after the rest of it.
+    pub(super) fn merge_keyless_of(
+        &mut self,
+        now: Now,
+        pair: &ExtendedPair,
+        codec: &Arc<KeyCodec>,
+        origin: Origin,
+    ) -> Result<(), Rejection> {
+        if pair.added.keyless_tombstones.is_empty() || !codec.holds_values() {
+            return Ok(());
+        }
+        let sent = decode(&**codec, &pair.added.keyless_tombstones, None)?;
+        let admitted = self.admitted(now, &pair.key, codec, sent, Liveness::default(), None)?;
+        self.merge_keyless(now, &pair.key, codec, admitted.and_then(|sent| sent.tombstones(now)), origin)
+    }
+
+    /// Returns `true` if the key's row has the keyless tombstones of a peer's pair, or later changes in their place.
+    /// The peer may still have tombstones that have expired here.
+    pub(crate) fn holds_keyless_of(&self, now: Now, pair: &ExtendedPair) -> bool {
+        if pair.added.keyless_tombstones.is_empty() {
+            return true;
+        }
+        let Some(codec) = self.codecs.key_codec_with_id(&pair.key, &pair.codec) else { return false };
+        let Ok(sent) = decode(&*codec, &pair.added.keyless_tombstones, None) else { return false };
+
+        let stored = self.lookup(&pair.key);
+        let deleted_at = stored.as_ref().map_or(0, |stored| stored.liveness.delete_time());
+        let kept_from = self.keyless_kept_from(now);
+        let Some(needed) = sent.stamped(|stamp| stamp > deleted_at && stamp >= kept_from) else {
+            return false;
+        };
+        let content = stored.filter(|stored| !stored.liveness.deleted).map(|stored| stored.whole().clone());
+        let mut held = content.into_iter().chain(self.keyless(&pair.key).map(|keyless| keyless.tombstones));
+        let missing = held.try_fold(needed, |missing, held| missing.minus(&held, now));
+        missing.is_none_or(|missing| missing.is_empty())
+    }
+
+    /// Applies or drops a key's keyless tombstones after its liveness has changed without a join of rows.
+    pub(super) fn settle_keyless(&mut self, now: Now, key: &str) {
+        if let Some(keyless) = self.keyless(key) {
+            let _ = self.merge_keyless(now, key, &keyless.codec, None, Origin::Remote);
+        }
+    }
+
+    /// Adds tombstones to a key's row, whether or not the key exists.
+    pub(super) fn merge_keyless(
+        &mut self,
+        now: Now,
+        key: &str,
+        codec: &Arc<KeyCodec>,
+        tombstones: Option<Value>,
+        origin: Origin,
+    ) -> Result<(), Rejection> {
+        let stored = self.lookup(key);
+        let sent = Row { liveness: Liveness::default(), content: None, keyless: tombstones };
+        let joined = row::join(&self.row(key, stored.as_ref()), &sent, codec, now)?;
+        let version = self.contents.current_version(key);
+        if let Some(value) = &joined.added {
+            let update = Update { value, bytes: None, liveness: joined.liveness, horizon: 0 };
+            self.join_update(now, key, codec.clone(), update, stored, origin)?;
+        }
+        self.keep_joined(now, key, codec, &joined, version, origin);
+        Ok(())
+    }
+
+    /// Stores the keyless tombstones of a join whose content was just merged into `version` of the key.
+    pub(super) fn keep_joined(
+        &mut self,
+        now: Now,
+        key: &str,
+        codec: &Arc<KeyCodec>,
+        joined: &Joined<Value>,
+        version: u64,
+        origin: Origin,
+    ) {
+        let earlier = self.keyless(key);
+        let own_at = if origin == Origin::Local { Some(now.mono) } else { earlier.as_ref().and_then(|one| one.own_at) };
+        let is_own = own_at.is_some_and(|at| is_recent(at, now));
+
+        // Tombstones that the key could not take, for example because of a limit, stay keyless.
+        let refused = joined.applied.as_ref().and_then(|applied| match self.lookup(key) {
+            Some(stored) => applied.minus(stored.whole(), now),
+            None => Some(applied.clone()),
+        });
+        if let Some(applied) = joined.applied.as_ref().filter(|_| refused.is_none()) {
+            if is_own {
+                self.adopt_as_own(now, key, applied);
+            }
+            if is_own || self.contents.current_version(key) != version {
+                self.contents.lock().outputs.push_back(Output::Amended { key: key.into(), change: applied.clone() });
+            }
+        }
+
+        let tombstones = match (&joined.keyless, refused) {
+            (Some(keyless), Some(refused)) => keyless.joined(&refused, now).ok(),
+            (keyless, refused) => keyless.clone().or(refused),
+        };
+        let next = tombstones.and_then(|tombstones| self.retained_keyless(now, key, codec, &tombstones));
+        let next = next.map(|next| Keyless { own_at, ..next });
+        if earlier.is_none() && next.is_none() {
+            return;
+        }
+
+        let name: Arc<str> = key.into();
+        let news = next.as_ref().and_then(|next| match &earlier {
+            Some(earlier) => next.tombstones.minus(&earlier.tombstones, now),
+            None => Some(next.tombstones.clone()),
+        });
+        self.set_keyless(now, &name, next);
+        self.fit_keyless(now);
+        let Some(news) = news.filter(|_| self.keyless(key).is_some()) else { return };
+        if let Some(journal) = &mut self.contents.lock().journal {
+            journal.committed(now, &codec.route, origin);
+        }
+        if origin != Origin::RemoteQuiet {
+            self.broadcast_keyless(key, &news, origin == Origin::Local);
+        }
+    }
+
+    /// Makes this node's tombstones a part of its changes to the key, so that their confirmation asks for the key.
+    fn adopt_as_own(&mut self, now: Now, key: &str, applied: &Value) {
+        let Some(mut stored) = self.lookup(key) else { return };
+        self.contents.lock().races.fate_mut(key).repeated = stored.version;
+        stored.own = Some(OwnChange::with(stored.own, applied, &stored.codec, now));
+        self.put_back(key, stored);
+    }
+
+    fn set_keyless(&mut self, now: Now, key: &Arc<str>, next: Option<Keyless>) {
+        let encoded = next.as_ref().map(|next| next.encoded.clone());
+        let route = next.as_ref().map(|next| next.codec.route.clone());
+        let earlier = self.contents.lock().keyless.set(key, next);
+        if earlier.as_ref().map(|earlier| &earlier.encoded) == encoded.as_ref() {
+            return;
+        }
+
+        self.digests.mark_changed(key);
+        if self.config.node.is_some() {
+            self.comparison.schedule_early(now.mono);
+        }
+        let route = route.or_else(|| earlier.as_ref().map(|earlier| earlier.codec.route.clone()));
+        let mut state = self.contents.lock();
+        state.sweep_by(self.config.sweep_interval().map(|interval| now.mono + interval));
+        if let Some((journal, route)) = state.journal.as_mut().zip(route) {
+            journal.add(key, &route);
+        }
+    }
+
+    /// Broadcasts some of a key's keyless tombstones, if the members store them.
+    pub(crate) fn broadcast_keyless(&self, key: &str, tombstones: &Value, local: bool) {
+        let Some(keyless) = self.shared_keyless(key) else { return };
+        let Ok(encoded) = keyless.codec.encode(tombstones) else { return };
+        let broadcast = UserBroadcast {
+            key: format!("{key}{QUEUE_SUFFIX}").into(),
+            content: tombstones.content(),
+            version: 0,
+            local,
+            annulus_only: self.is_annulus_only(&keyless.codec.route),
+            payload: Keyless { encoded: encoded.into(), ..keyless }.pair(key).to_bytes(),
+            beats: Vec::new(),
+            retires: Vec::new(),
+            removes: None,
+        };
+        self.contents.lock().outputs.push_back(Output::Broadcast(broadcast));
+    }
+}
+
+/// Returns a key's encoded `pair` with its keyless tombstones, or only those if the node does not know the key.
+pub(crate) fn with_keyless(key: &str, pair: Option<Bytes>, keyless: Option<Keyless>) -> Option<Bytes> {
+    let Some(keyless) = keyless else { return pair };
+    match pair {
+        None => Some(keyless.pair(key).to_bytes()),
+        Some(pair) if pair.len() + keyless.encoded.len() > MAX_VALUE_LEN => Some(pair),
+        Some(pair) => {
+            let added = Extension { keyless_tombstones: keyless.encoded, ..Extension::default() };
+            Some([&pair[..], &added.encode_to_vec()].concat().into())
+        }
+    }
+}
