@@ -65,9 +65,9 @@ fn on_disks(fleet: &Fleet) -> bool {
 
 #[test]
 fn a_put_returns_the_version_of_the_key_that_its_confirmation_created() {
-    // The last node announces no capabilities, like an early release.
+    // The last node announces no capabilities, and receives the values.
     let mut fleet = Fleet::with(4, |number, config| {
-        config.memberlist.own_types_to_all = number == 3;
+        config.memberlist.own_types_to_all = true;
         config.memberlist.compact_gossip = number != 3;
         config.memberlist.durable = number != 3;
     });

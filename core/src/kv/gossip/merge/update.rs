@@ -77,16 +77,19 @@ impl GossipStore {
         let joined = row::join(&local, &sent, &codec, now)?;
 
         let mut next = stored.clone();
-        if let Some(old) = next.as_mut().filter(|old| latest.splits(old.liveness)) {
+        let loses_content = local.content.is_some() && !joined.keeps_local && !latest.deleted;
+        if let Some(old) = next.as_mut().filter(|_| loses_content) {
             // The old content and its creation give way to the update.
             old.liveness = Liveness::default();
         }
         let update = match &joined.added {
-            Some(added) if !added.is_same(update.value) => {
-                Update { value: added, bytes: None, liveness: joined.liveness, ..update }
+            Some(added) => {
+                let bytes = update.bytes.filter(|_| added.is_same(update.value));
+                Update { value: added, bytes, liveness: joined.liveness, ..update }
             }
             None if latest.splits(sent.liveness) => return Ok(()),
-            _ => update,
+            // A deleted key still collects content, which earlier releases need.
+            None => update,
         };
         self.join_update(now, key, codec.clone(), update, next, origin)?;
         let version = stored.as_ref().map_or(0, |stored| stored.version);
