@@ -11,7 +11,7 @@ use std::process::{Command, Output};
 use annulus_testkit::measure::samples::{Samples, digits};
 use annulus_testkit::root;
 
-const PAGES: [&str; 2] = ["docs/performance.md", "docs/reference/benchmarks.md"];
+const PAGES: [&str; 2] = ["docs/performance.md", "benches/README.md"];
 
 fn read(top: &Path, path: &str) -> String {
     fs::read_to_string(top.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
@@ -105,7 +105,7 @@ fn the_script_applies_a_section_completely_or_not_at_all() {
     };
     let top = tempfile::tempdir().unwrap();
     let top = top.path();
-    for folder in ["scripts", "docs", "docs/reference", "bin"] {
+    for folder in ["scripts", "docs", "benches", "bin"] {
         fs::create_dir(top.join(folder)).unwrap();
     }
     fs::copy(root().join("scripts/performance"), top.join("scripts/performance")).unwrap();

@@ -1,7 +1,7 @@
 //! Shared fixtures of the interop tests: real programs as peers, and Annulus nodes to run next to them.
 //!
 //! Each peer has its own loopback address ([`loopback`]), so it can use its default ports without colliding with other
-//! tests. Each result goes into the table in `docs/reference/interop-tests.md` ([`matrix`]).
+//! tests. Each result goes into the table in `tests/interop/results.md` ([`matrix`]).
 
 pub mod alertmanager;
 pub mod core_node;

@@ -1,4 +1,4 @@
-//! Checks that `docs/reference/interop-tests.md` and `README.md` in this directory match the interop tests.
+//! Checks that `results.md` and `README.md` in this directory match the interop tests.
 
 use annulus_testkit::peers::matrix::{self, Peer, Scenario};
 

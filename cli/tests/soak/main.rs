@@ -1,6 +1,6 @@
 //! Long-running tests: thousands of faults, fleets of processes and minutes of suspension. Each soak is one test.
 //! `cargo test --test soak` runs a short version of each, and `scripts/soak NAME` runs one in full. Its last line
-//! starts with `SOAK` and has the figures for `docs/reference/test-results.md`.
+//! starts with `SOAK` and has the figures for `tests/results.md`.
 //!
 //! The short versions take about 90 seconds in total, mostly spent waiting for processes and heartbeat timeouts.
 

@@ -1,7 +1,7 @@
 //! The bodies of the fuzz targets, and the properties that must hold for any input.
 //!
 //! The targets in `fuzz/fuzz_targets/` only call these functions. `tests/wire/fuzz_corpus.rs` runs them on the seeds and on all
-//! past findings. A violated property panics. See `docs/testing.md` for how to run them.
+//! past findings. A violated property panics. See `tests/README.md` for how to run them.
 //!
 //! The targets use only the public API, because remote input cannot reach any other code.
 

@@ -1,4 +1,4 @@
-//! Generates the compatibility matrix in `docs/reference/interop-tests.md`.
+//! Generates the compatibility matrix in `tests/interop/results.md`.
 //!
 //! This file lists every scenario and the peers that it is tested with. A test that records an unlisted combination
 //! fails. `ANNULUS_WRITE_DOCS=1 cargo test --test library interop::` regenerates the table. Otherwise the results are
@@ -184,7 +184,7 @@ pub fn passed(peer: Peer, version: &str, scenario: Scenario, took: Duration) {
 
 /// Returns the path of the page that contains the table.
 pub fn page() -> PathBuf {
-    crate::root().join("docs/reference/interop-tests.md")
+    crate::root().join("tests/interop/results.md")
 }
 
 fn results() -> PathBuf {

@@ -1,6 +1,6 @@
 //! How long clusters take to detect a crash. The scenarios are those of the benchmark `membership`, in virtual time.
 //!
-//! `scripts/soak detection` runs enough clusters to print the distributions in `docs/reference/benchmarks.md`.
+//! `scripts/soak detection` runs enough clusters to print the distributions in `benches/README.md`.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -39,7 +39,7 @@
 //!   pass (`grafana`)
 //!
 //! `tests/wire/decode_allocation.rs` measures the memory that one packet or stream can allocate. The transport enforces
-//! rates, deadlines and the total for all streams. The fuzzer covers other inputs (`docs/testing.md`).
+//! rates, deadlines and the total for all streams. The fuzzer covers other inputs (`tests/README.md`).
 
 #![allow(clippy::unwrap_used)]
 
