@@ -1,4 +1,4 @@
-//! Measures the load of one guided migration on Consul, with agent processes of this release and of 0.1.2.
+//! Measures the load of one guided migration on Consul, with agent processes.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -77,33 +77,21 @@ const FIGURES: [(&str, Figure); 7] = [
 
 pub(crate) async fn main(consul: &Path) -> Result<()> {
     let current = std::env::var("ANNULUS_VERSION_NOW").context("set ANNULUS_VERSION_NOW to an `annulus` binary")?;
-    let earlier = std::env::var("ANNULUS_VERSION_BEFORE").ok();
     let rows = std::env::var("ANNULUS_BENCH_ROWS").unwrap_or_else(|_| ROWS.to_owned());
     let sizes: Option<Vec<Size>> = rows.split(',').map(Size::parse).collect();
     let sizes = sizes.with_context(|| format!("ANNULUS_BENCH_ROWS must look like {ROWS}, with at least 2 nodes"))?;
 
     // All measured work happens in other processes.
-    let heads = ["Nodes, keys", "Measurement", "This release", "0.1.2", "Ratio"];
-    let mut table = Table::simulated("guided", heads).label_columns(2);
-    if earlier.is_none() || rows != ROWS {
-        table.incomplete("it needs ANNULUS_VERSION_BEFORE and the default rows");
+    let mut table = Table::simulated("guided", ["Nodes, keys", "Measurement", "Result"]).label_columns(2);
+    if rows != ROWS {
+        table.incomplete("it needs the default rows");
     }
 
     for size in sizes {
-        let now = measure(consul, &current, size).await?;
-        let before = match &earlier {
-            Some(program) => Some(measure(consul, program, size).await?),
-            None => None,
-        };
-
+        let run = measure(consul, &current, size).await?;
         let mut label = format!("{}, {}", size.nodes, digits(size.keys as f64));
         for (name, figure) in FIGURES {
-            let now = figure(&now);
-            let before = before.as_ref().map(figure);
-            let ratio = before.filter(|before| *before > 0.0).map(|before| format!("{:.3}", now / before));
-            let cells =
-                [name.to_owned(), digits(now), before.map(digits).unwrap_or_default(), ratio.unwrap_or_default()];
-            table.row(std::mem::take(&mut label), cells);
+            table.row(std::mem::take(&mut label), [name.to_owned(), digits(figure(&run))]);
         }
     }
     table.print("One migration each; requests exclude heartbeats");

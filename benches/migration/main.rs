@@ -19,7 +19,7 @@
 //! |---|---|
 //! | `consul` | the Consul server |
 //! | `fleet` | the process with N Annulus nodes; `interop/dskit-mirror` is the other side |
-//! | `guided` | `--guided`: a whole guided migration of values, beside release 0.1.2 |
+//! | `guided` | `--guided`: a whole guided migration of values |
 //! | `load` | its requests by kind of key |
 //! | `proxy` | measures the load on Consul |
 //! | `report` | the tables |
@@ -69,7 +69,7 @@ struct Options {
     /// Number of rounds.
     #[arg(long, default_value_t = 1)]
     rounds: usize,
-    /// Instead, measure a guided migration of the binaries ANNULUS_VERSION_NOW and ANNULUS_VERSION_BEFORE.
+    /// Instead, measure a guided migration of the binary in ANNULUS_VERSION_NOW.
     #[arg(long)]
     guided: bool,
     /// Leave out dskit.
