@@ -1,4 +1,4 @@
-//! The benchmark tables of the manual, the README's headline figures, and the script that writes both.
+//! The tables of `benches/README.md`, their headline figures in the summaries, and the script that writes both.
 
 #![cfg(unix)]
 
@@ -11,14 +11,19 @@ use std::process::{Command, Output};
 use annulus_testkit::measure::samples::{Samples, digits};
 use annulus_testkit::root;
 
-const PAGES: [&str; 2] = ["docs/performance.md", "benches/README.md"];
+const PAGE: &str = "benches/README.md";
+const SUMMARIES: [&str; 2] = ["README.md", "docs/performance.md"];
+
+/// The heading of the only section whose tables no benchmark prints.
+const UNGENERATED: &str = "Memory of an agent\n";
 
 fn read(top: &Path, path: &str) -> String {
     fs::read_to_string(top.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-fn pages() -> String {
-    PAGES.map(|path| read(root(), path)).concat()
+fn generated_sections() -> String {
+    let page = read(root(), PAGE);
+    page.split("\n## ").filter(|section| !section.starts_with(UNGENERATED)).collect()
 }
 
 /// Rounds the number at the start of a figure to two significant digits.
@@ -53,7 +58,7 @@ fn benchmark_source(name: &str) -> String {
 
 #[test]
 fn every_table_is_printed_by_the_benchmark_of_its_section() {
-    let page = pages();
+    let page = generated_sections();
     let list = String::from_utf8(script(root(), &["--list"]).stdout).unwrap();
     let tables = marked(&page, "table");
     assert!(tables.len() > 10, "only {} tables were found", tables.len());
@@ -69,15 +74,15 @@ fn every_table_is_printed_by_the_benchmark_of_its_section() {
 
 #[test]
 fn every_table_has_been_measured() {
-    let page = pages();
+    let page = generated_sections();
     let empty: Vec<_> = marked(&page, "table").into_iter().filter(|(_, table)| !table.contains("\n|")).collect();
     assert!(empty.is_empty(), "run scripts/performance for {empty:?}");
 }
 
 #[test]
-fn the_readme_has_the_headline_figures_of_the_page() {
-    let page = pages();
-    let readme = read(root(), "README.md");
+fn the_summaries_have_the_headline_figures_of_the_page() {
+    let page = generated_sections();
+    let summaries = SUMMARIES.map(|path| read(root(), path)).concat();
     let mut headlines = BTreeMap::new();
     for (_, table) in marked(&page, "table") {
         for line in table.lines().filter_map(|line| line.strip_prefix("<!-- headline: ")?.strip_suffix(" -->")) {
@@ -87,7 +92,7 @@ fn the_readme_has_the_headline_figures_of_the_page() {
             headlines.insert(name, rounded(figure));
         }
     }
-    let figures = marked(&readme, "figure");
+    let figures = marked(&summaries, "figure");
     assert!(!figures.is_empty());
     for (name, figure) in figures {
         assert_eq!(headlines.get(name).map(String::as_str), Some(figure), "{name}: run scripts/performance");
@@ -99,8 +104,8 @@ fn the_script_applies_a_section_completely_or_not_at_all() {
     let table = |name: &str, figure: &str| {
         format!("<!-- table: {name} -->\n<!-- headline: {name} = {figure} -->\n| {figure} |\n<!-- /table -->\n")
     };
-    let page = |figure: &str| format!("A\n{}B\n{}", table("a", figure), table("ab", "0"));
-    let readme = |figure: &str| {
+    let page = |figure: &str| format!("A\n{}B\n{}{}", table("a", figure), table("ab", "0"), table("a-b", figure));
+    let summary = |figure: &str| {
         format!("| <!-- figure: a -->{figure}<!-- /figure --> | <!-- figure: ab -->0<!-- /figure --> s |\n")
     };
     let top = tempfile::tempdir().unwrap();
@@ -109,16 +114,19 @@ fn the_script_applies_a_section_completely_or_not_at_all() {
         fs::create_dir(top.join(folder)).unwrap();
     }
     fs::copy(root().join("scripts/performance"), top.join("scripts/performance")).unwrap();
-    fs::write(top.join(PAGES[0]), page("1 ns")).unwrap();
-    fs::write(top.join(PAGES[1]), table("a-b", "1 ns")).unwrap();
-    fs::write(top.join("README.md"), readme("1 ns")).unwrap();
+    fs::write(top.join(PAGE), page("1 ns")).unwrap();
+    for path in SUMMARIES {
+        fs::write(top.join(path), summary("1 ns")).unwrap();
+    }
     let apply = |output: &str| {
         fs::write(top.join("a.md"), output).unwrap();
         script(top, &["--apply", "--results", "."])
     };
     let assert_figure = |figure: &str| {
-        assert_eq!(PAGES.map(|path| read(top, path)), [page(figure), table("a-b", figure)]);
-        assert_eq!(read(top, "README.md"), readme(&rounded(figure)));
+        assert_eq!(read(top, PAGE), page(figure));
+        for path in SUMMARIES {
+            assert_eq!(read(top, path), summary(&rounded(figure)));
+        }
     };
 
     let complete = format!("progress\n{}{}", table("a", "2,610 µs"), table("a-b", "2,610 µs"));

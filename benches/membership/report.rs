@@ -44,6 +44,15 @@ const REST: &[Row] = &[
     ("Resident memory per node, KiB", |result| result["rss_kb"].as_f64()),
 ];
 
+/// Each headline's name, row and cluster size.
+const HEADLINES: [(&str, &str, u64); 5] = [
+    ("join", "Join: until all nodes know all members, s", 100),
+    ("join-traffic", "Join: traffic, MB", 20),
+    ("idle-cpu", "Idle: CPU per node, ms/s", 20),
+    ("idle-traffic", "Idle: bytes/s per node", 20),
+    ("idle-memory", "Resident memory per node, KiB", 20),
+];
+
 impl Report {
     pub(crate) fn new(json: bool) -> Self {
         Self { json, results: BTreeMap::new() }
@@ -75,6 +84,10 @@ impl Report {
             for (title, read) in JOIN.iter().chain(rest) {
                 let cell = |rounds: &Vec<Value>| rounds.iter().filter_map(read).collect::<Samples>().plain();
                 table.row(title, columns.values().map(cell));
+            }
+            for (name, label, nodes) in HEADLINES {
+                table.headline_cell(&format!("{name}-annulus"), label, &format!("Annulus, {nodes} nodes"));
+                table.headline_cell(&format!("{name}-memberlist"), label, &format!("memberlist, {nodes} nodes"));
             }
             if options.no_go {
                 table.incomplete("memberlist did not run");

@@ -77,6 +77,9 @@ fn print_table(table_name: &str, sides: &[Side<'_>], rounds: usize) -> Result<()
         let [rate, latency] = figures(results);
         table.row(side.title, [rate.plain(), our_rate.ratio_to(&rate), latency.time(), our_latency.ratio_to(&latency)]);
     }
+    for side in sides {
+        table.headline_cell(&format!("call-{}", side.name), side.title, "Median latency, 1 in flight");
+    }
     table.print(&format!("Median (range) of {rounds} rounds"));
     Ok(())
 }

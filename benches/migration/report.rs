@@ -79,6 +79,9 @@ impl Report {
             let cell = |size, program| Samples::field(self.windows(size, program, phase), field).scaled(factor).plain();
             table.row(title, self.results.keys().flat_map(|size| PROGRAMS.map(|(program, _)| cell(*size, program))));
         }
+        let heartbeat = "Heartbeat, mirror on, p50, ms";
+        table.headline_cell("mirrored-heartbeat-annulus", heartbeat, "Annulus, 100 instances");
+        table.headline_cell("mirrored-heartbeat-dskit", heartbeat, "dskit, 100 instances");
         table
     }
 

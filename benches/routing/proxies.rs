@@ -62,6 +62,8 @@ pub(crate) async fn compare() -> Result<()> {
     for (name, samples) in [("axum with `RouteLayer`", &ours), ("nginx with keep-alive", &theirs)] {
         table.row(name, [samples.time(), samples.ratio_to(&theirs)]);
     }
+    table.headline_cell("proxy-annulus", "axum with `RouteLayer`", "CPU time per request");
+    table.headline_cell("proxy-nginx", "nginx with keep-alive", "CPU time per request");
     table.print(&format!("Median (range) of {ROUNDS} rounds, with one thread and {CONNECTIONS} connections"));
     Ok(())
 }

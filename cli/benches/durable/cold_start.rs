@@ -109,6 +109,10 @@ pub(crate) async fn report(options: &Options) -> Result<()> {
         add_row("time, s", |start| start.seconds);
         add_row("memory per key, bytes", |start| start.bytes_per_key);
     }
+    for (name, label) in [("small-start", "9,999 keys: time, s"), ("large-start", "99,990 keys: time, s")] {
+        table.headline_cell(&format!("{name}-annulus"), label, "Annulus");
+        table.headline_cell(&format!("{name}-consul"), label, "Consul");
+    }
     table.print(&format!("Median (range) of {} starts", options.rounds));
     Ok(())
 }

@@ -52,6 +52,14 @@ pub(crate) async fn report(options: &Options) -> Result<()> {
     add_row(&format!("{IN_FLIGHT} in flight: p99 latency, ms"), |round| round.loaded.p99_ms);
     add_row("1 in flight: median latency, ms", |round| round.single.median_ms);
     add_row("1 in flight: p99 latency, ms", |round| round.single.p99_ms);
+    for (name, label) in [
+        ("confirmed-rate", "64 in flight: writes/s"),
+        ("confirmed-latency", "1 in flight: median latency, ms"),
+        ("confirmed-p99", "1 in flight: p99 latency, ms"),
+    ] {
+        table.headline_cell(&format!("{name}-annulus"), label, "Annulus");
+        table.headline_cell(&format!("{name}-consul"), label, "Consul");
+    }
     table.print(&options.method());
     Ok(())
 }

@@ -1,8 +1,9 @@
-//! The Markdown tables that benchmarks print, and that `scripts/performance` copies into the manual.
+//! The Markdown tables that benchmarks print, and that `scripts/performance` copies into `benches/README.md`.
 //!
 //! A table lies between the lines `<!-- table: NAME -->` and `<!-- /table -->`, both in a benchmark's output and in the
-//! page. It carries its headline figures as lines `<!-- headline: NAME = TEXT -->`. The README shows such a figure as
-//! `<!-- figure: NAME -->TEXT<!-- /figure -->`, rounded to two significant digits.
+//! page. It carries its headline figures as lines `<!-- headline: NAME = TEXT -->`. The README and
+//! `docs/performance.md` show such a figure as `<!-- figure: NAME -->TEXT<!-- /figure -->`, rounded to two significant
+//! digits.
 
 use std::process::Command;
 
@@ -52,10 +53,20 @@ impl Table {
         self.rows.push(row);
     }
 
-    /// Names a figure for the README. `cell` is the text of one of the table's cells; its range is left out.
+    /// Names a figure for the summaries. `cell` is the text of one of the table's cells; its range is left out.
     pub fn headline(&mut self, name: &str, cell: &str) {
         let median = cell.split_once(" (").map_or(cell, |(median, _)| median);
         self.headlines.push(format!("<!-- headline: {name} = {median} -->"));
+    }
+
+    /// Names the figure in the row `label` and the column `head`. Does nothing if the table has no such cell, as in a
+    /// run with other sizes.
+    pub fn headline_cell(&mut self, name: &str, label: &str, head: &str) {
+        let row = self.rows.iter().find(|row| row[0] == label);
+        let column = self.heads.iter().position(|other| other == head);
+        if let Some(cell) = row.zip(column).map(|(row, column)| row[column].clone()) {
+            self.headline(name, &cell);
+        }
     }
 
     /// Keeps the table out of the page, for example because a peer is missing. It is still printed.
