@@ -2,9 +2,11 @@
 //!
 //! [backends-page]: crate::stores::backend
 //! [balancing-rules]: crate#the-manual "docs/reference/sharding.md"
+//! [doubling-shards]: crate#the-manual "docs/reference/sharding.md"
 //! [handlers-that-await]: crate#the-manual "docs/messages.md"
 //! [kubernetes-page]: crate#the-manual "kubernetes/README.md"
 //! [leases-page]: crate#the-manual "docs/reference/leases.md"
+//! [lost-lease-store]: crate#the-manual "docs/reference/leases.md"
 //! [messages-page]: crate#the-manual "docs/messages.md"
 //! [migration-page]: crate#the-manual "docs/migration.md"
 //! [outages-of-the-lease-store]: crate#the-manual "docs/reference/sharding.md"

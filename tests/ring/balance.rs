@@ -148,6 +148,9 @@ fn drawing<const N: usize>(rows: &[[f64; N]], names: [(&str, &str); N], [least, 
     svg + "</svg>\n"
 }
 
+/// The line between the page's introduction and its generated part.
+const GENERATED: &str = "<!-- The rest is generated: ANNULUS_WRITE_DOCS=1 cargo test --test library balance:: -->";
+
 #[test]
 fn balance_reference_matches_measured_key_distribution() {
     let writing = std::env::var_os("ANNULUS_WRITE_DOCS").is_some();
@@ -161,8 +164,9 @@ fn balance_reference_matches_measured_key_distribution() {
     // Balanced and spread-minimizing tokens are both more even than random ones.
     assert!(strategies.iter().all(|[random, _, _, balanced, spread]| balanced < random && spread < random));
     let folder = annulus_testkit::root().join("docs/reference");
+    let found = std::fs::read_to_string(folder.join("balance.md")).unwrap();
+    let (introduction, _) = found.split_once(GENERATED).unwrap();
     if !writing {
-        let found = std::fs::read_to_string(folder.join("balance.md")).unwrap();
         for rows in [&one, &three] {
             assert!(found.contains(&lines(rows)), "run this test with ANNULUS_WRITE_DOCS=1:\n{}", lines(rows));
         }
@@ -172,9 +176,7 @@ fn balance_reference_matches_measured_key_distribution() {
     }
 
     let text = format!(
-        "<!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test --test library balance:: -->\n\
-         # How evenly tokens spread the keys\n\n\
-         `annulus ring plan` shows the balance of a running ring, before and after a planned change.\n\n\
+        "{introduction}{GENERATED}\n\n\
          ## By `token_generation_strategy`\n\n\
          The table gives the standard deviation of the instances' shares of keys, relative to an even share.\n\
          Instances join one at a time, and each key has one replica. `spread-minimizing` needs 512 tokens and\n\

@@ -49,12 +49,12 @@ async fn moves(store: &str, settings: &[String]) {
     cluster.apply(step("5-clean")).await;
     assert_eq!(cluster.tokens("5-clean").await, tokens, "all instances keep their tokens");
 
-    let page = std::fs::read_to_string(annulus_testkit::root().join("docs/upgrades.md")).unwrap();
+    let page = std::fs::read_to_string(annulus_testkit::root().join("docs/reference/formats.md")).unwrap();
     for file in cluster.kept() {
         // The agents still run, so the list can include the temporary copy of a file that is being replaced.
         let file = file.trim_end_matches(".tmp");
         let lock = file.ends_with(".lock") || file == "ingester.tokens";
-        assert!(lock || page.contains(file), "docs/upgrades.md does not say what becomes of {file}");
+        assert!(lock || page.contains(file), "docs/reference/formats.md does not say what becomes of {file}");
     }
 }
 
