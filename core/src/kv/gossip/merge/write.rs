@@ -1,10 +1,13 @@
 //! Local writes, and the commit step that all changes go through.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::combine::{self, Merged};
+use super::removals::entries::removes_part;
+use super::withdrawal::{removed_entries, removed_key};
 use crate::clock::Now;
 use crate::kv::codec::{Codec, CodecError, KeyCodec};
 use crate::kv::gossip::state::history::Direction;
@@ -73,7 +76,10 @@ impl GossipStore {
     ) -> Result<CasOutcome, StoreError> {
         let is_missing = stored.as_ref().is_none_or(|stored| stored.liveness.deleted);
         if is_missing && codec.holds_values() && new.removes_only_absent(None, now) {
-            self.await_creation(now, key, new.clone());
+            // A value of another type must fail as it does in a key that exists.
+            codec.encode(new).map_err(|error| self.failure(key, &error.into()))?;
+            let stored = self.merge_keyless(now, key, &codec, Some(new.clone()), Origin::Local);
+            stored.map_err(|_| self.failure(key, &CommitError::Encode))?;
             return Ok(CasOutcome::Unchanged);
         }
 
@@ -101,15 +107,17 @@ impl GossipStore {
             Some(stored) => Stored { codec, ..stored.clone() },
             None => new_key(codec, incoming.clone(), Liveness::default()),
         };
+        let creation_time = || self.creation_time(now, key, incoming);
         let merged = match &stored {
             None => {
                 // Timestamp the creation, so that an in-flight delete of an earlier key of this name cannot remove it.
-                next.liveness = Liveness::purged(self.contents.lock().purged_ahead).created(now, &rules);
+                let purged = Liveness::purged(self.contents.lock().purged_ahead);
+                next.liveness = purged.created(creation_time(), &rules);
                 self.restore_cutoff(now, key, &mut next);
                 combine::first(&*rules, incoming, now)
             }
             Some(stored) if stored.liveness.deleted => {
-                next.liveness = stored.liveness.created(now, &rules).merge(stored.liveness, &rules);
+                next.liveness = stored.liveness.created(creation_time(), &rules).merge(stored.liveness, &rules);
                 if self.all_discard(&rules) || stored.is_old_delete() {
                     next = next.restarted(next.liveness, now);
                     combine::first(&*rules, incoming, now)
@@ -128,9 +136,19 @@ impl GossipStore {
         let committed =
             self.commit(now, key, next, merged, None, Origin::Local).map_err(|error| self.failure(key, &error))?;
         if stored.is_none_or(|stored| stored.liveness.deleted) {
-            self.remove_awaited(now, key);
+            self.settle_keyless(now, key);
         }
         Ok(Some(committed))
+    }
+
+    /// Returns the time for a key's creation. It follows the keyless tombstones that would otherwise remove a part of
+    /// `written`, because this node has seen them, whatever the clocks say.
+    fn creation_time(&self, now: Now, key: &str, written: &Value) -> Now {
+        let Some(keyless) = self.keyless(key).filter(|keyless| removes_part(&keyless.tombstones, written, now)) else {
+            return now;
+        };
+        let after = Duration::from_millis(keyless.latest_micros.unsigned_abs() / 1000 + 1);
+        Now { unix: now.unix.max(after), ..now }
     }
 
     pub(crate) fn failure(&self, key: &str, error: &CommitError) -> StoreError {
@@ -193,8 +211,9 @@ impl GossipStore {
             next.own = Some(OwnChange::with(next.own, &change, &next.codec, now));
         }
         // A key that is new or has discarded its content has no version yet.
+        let has_restarted = next.version == 0;
         let is_invisible = next.codec.holds_values()
-            && next.version > 0
+            && !has_restarted
             && !next.liveness.deleted
             && next.deleted_since.is_none()
             && change.removes_only_absent(Some(&next.value), now);
@@ -206,6 +225,8 @@ impl GossipStore {
         // broadcast with a newer one that lacks its entries.
         let content = if in_short { Vec::new() } else { change.try_content().map_err(CommitError::Panicked)? };
         let payload = if in_short || origin == Origin::RemoteQuiet { Bytes::new() } else { wire.to_bytes() };
+        let may_remove = beats.is_none() && origin != Origin::RemoteQuiet;
+        let removes = if may_remove { removed_entries(&next, &change, now) } else { None };
         let to_note = (origin != Origin::RemoteQuiet && self.history_enabled()).then(|| match in_short {
             true => (MessageWay::Heartbeats, change.content()),
             false => (MessageWay::Broadcast, content.clone()),
@@ -246,8 +267,10 @@ impl GossipStore {
         }
         if origin != Origin::RemoteQuiet {
             let local = origin == Origin::Local;
+            let removes = removed_key(replaced.as_ref(), !alive, has_restarted).or_else(|| removes.clone());
+            let key = name.clone();
             let broadcast =
-                UserBroadcast { key: name.clone(), content, version, local, annulus_only, payload, beats, retires };
+                UserBroadcast { key, content, version, local, annulus_only, payload, beats, retires, removes };
             state.outputs.push_back(Output::Broadcast(broadcast));
         }
         match visible {
