@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::combine;
 use super::order::{delete_time, latest_stamp};
+use super::row::Entries as _;
 use super::update::Update;
 use super::write::CommitError;
 use crate::clock::Now;
@@ -34,7 +35,7 @@ impl GossipStore {
     /// key's earlier value. Without `may_create`, a missing key takes only the tombstones.
     ///
     /// # Errors
-    /// Returns [`StoreError::Absent`] if the key's last delete followed all the writes, and otherwise fails like
+    /// Returns [`StoreError::Absent`] if a delete or keyless tombstones followed all the writes, and otherwise fails like
     /// [`GossipStore::join`].
     pub fn merge_mirrored(
         &mut self,
@@ -47,22 +48,20 @@ impl GossipStore {
         let codec = self.codec(key, "a join")?;
         let stored = self.lookup(key);
         let deleted_at = stored.as_ref().map_or(0, |stored| stored.liveness.delete_time());
-        // A delete in the future comes from a wrong clock, and says nothing about order.
-        let change = match at < deleted_at && deleted_at <= micros(now) {
-            true => later_than(change, deleted_at).ok_or_else(|| StoreError::Absent { key: key.to_owned() })?,
-            false => change.clone(),
-        };
+        let change = self.unless_removed(now, key, change, at, deleted_at);
+        let change = change.ok_or_else(|| StoreError::Absent { key: key.to_owned() })?;
 
         if let Some(mut live) = stored.clone().filter(|stored| !stored.liveness.deleted) {
             let before = live.value.clone();
             // A delete that this node has yet to receive may lie between the write and the key's creation.
             live.liveness.since_micros = live.liveness.since_micros.min(at.max(deleted_at + 1));
             self.write(now, key, codec, Some(live), &change, combine::merged)?;
+            self.settle_keyless(now, key);
             return Ok(Some(before));
         }
 
         if !may_create {
-            if let Some(tombstones) = tombstones(&change, now) {
+            if let Some(tombstones) = change.tombstones(now) {
                 self.write_whole(now, key, codec, stored, &tombstones)?;
             }
         } else if self.write(backdated(now, at), key, codec, stored, &change, combine::merged)?.is_some()
@@ -73,6 +72,17 @@ impl GossipStore {
             self.put_back(key, created);
         }
         Ok(None)
+    }
+
+    /// Returns the part of `change` that no delete or keyless tombstone after `at` has removed.
+    fn unless_removed(&self, now: Now, key: &str, change: &Value, at: i64, deleted_at: i64) -> Option<Value> {
+        // A time in the future comes from a wrong clock, and says nothing about order.
+        let follows = |time: i64| at < time && time <= micros(now);
+        let change = if follows(deleted_at) { later_than(change, deleted_at)? } else { change.clone() };
+        match self.keyless(key).and_then(|keyless| keyless.tombstones.with_stamps(follows)) {
+            Some(tombstones) => change.minus(&tombstones, now),
+            None => Some(change),
+        }
     }
 
     /// Deletes a key as of `at`, or as of the latest stamp that the delete has `seen`. Keeps all that followed.
@@ -121,11 +131,11 @@ impl GossipStore {
         let Some(own) = stored.own.as_ref().filter(|_| stored.codec.holds_values() && !stored.liveness.deleted) else {
             return;
         };
-        let Some(tombstones) = tombstones(change, now) else { return };
+        let Some(tombstones) = change.tombstones(now) else { return };
         let Some(removed_at) = latest_stamp(&tombstones, i64::MAX) else { return };
         let written = own.change.without_tombstones(None).0;
-        let removed = match minus(&written, &tombstones, now) {
-            Some(kept) => minus(&written, &kept, now),
+        let removed = match written.minus(&tombstones, now) {
+            Some(kept) => written.minus(&kept, now),
             None => Some(written),
         };
         if let Some(change) = removed.filter(|removed| !removed.is_empty()) {
@@ -134,21 +144,12 @@ impl GossipStore {
     }
 }
 
-fn minus(value: &Value, other: &Value, now: Now) -> Option<Value> {
-    other.join(value, now).ok()?.change
-}
-
 fn has_stamps(value: &Value) -> bool {
     value.with_stamps(|_| true).is_some()
 }
 
 fn later_than(value: &Value, micros: i64) -> Option<Value> {
     value.with_stamps(|stamp| stamp > micros).filter(|later| !later.is_empty())
-}
-
-fn tombstones(value: &Value, now: Now) -> Option<Value> {
-    let (live, count) = value.without_tombstones(None);
-    if count == 0 { None } else { minus(value, &live, now) }
 }
 
 fn backdated(now: Now, micros: i64) -> Now {
