@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus::Node;
-use annulus::kv::StoreKind;
 use futures_util::StreamExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

@@ -43,6 +43,8 @@ pub(crate) enum OrderRule {
 pub struct Removal {
     /// The entries that the delete saw. They are removed with their older versions.
     pub seen: Option<Value>,
+    /// The part of `seen` that its own store held.
+    pub(crate) held: Option<Value>,
     /// The stamps of the writes that it may have missed, which end with its own time. `None` if the delete has waited
     /// too long.
     pub period: Option<Range<i64>>,

@@ -13,6 +13,8 @@ pub(crate) enum Deletion {
     Entries {
         /// All that the delete saw. These entries are removed with their older versions.
         seen: Option<Value>,
+        /// The part of `seen` that its own store held. The rest was read from the other store.
+        held: Option<Value>,
         /// The [time](super::order::time_of) of the delete, if it is known.
         at: Option<i64>,
     },
@@ -21,14 +23,18 @@ pub(crate) enum Deletion {
 impl Deletion {
     /// Returns the deletion of these entries at an unknown time.
     pub(crate) const fn of(seen: Value) -> Self {
-        Self::Entries { seen: Some(seen), at: None }
+        Self::Entries { seen: Some(seen), held: None, at: None }
     }
 
     /// Returns the deletion that has the effect of both.
     pub(crate) fn and(self, other: Option<Self>, now: Now) -> Self {
         match (self, other) {
-            (Self::Entries { seen, at }, Some(Self::Entries { seen: other_seen, at: other_at })) => {
-                Self::Entries { seen: union(seen.as_ref(), other_seen.as_ref(), now), at: at.max(other_at) }
+            (
+                Self::Entries { seen, held, at },
+                Some(Self::Entries { seen: more_seen, held: more_held, at: other_at }),
+            ) => {
+                let seen = union(seen.as_ref(), more_seen.as_ref(), now);
+                Self::Entries { seen, held: union(held.as_ref(), more_held.as_ref(), now), at: at.max(other_at) }
             }
             (_, Some(_)) => Self::Key,
             (only, None) => only,

@@ -128,6 +128,7 @@ fn a_remover_retracts_older_versions_from_its_primary_but_not_an_import_of_those
     let deleted = set(&node);
     node.wait(millis(1));
     node.op(OpKind::Delete);
+    node.input(Input::Intent { id: OpId(1), delta: deleted.clone() });
     node.done(Side::A, Ok(OpEffect::Removed { seen: Some(deleted.clone()), at: time_of(node.now) }));
     node.task_done(node.tasks()[0].0, Ok(TaskResult::Done));
 
@@ -135,4 +136,17 @@ fn a_remover_retracts_older_versions_from_its_primary_but_not_an_import_of_those
     assert!(retraction.only_if_split);
     assert!(retraction.overwrite(None, &older, node.now).is_some());
     assert!(retraction.overwrite(None, &deleted, node.now).is_none());
+}
+
+#[test]
+fn a_remover_retracts_from_its_primary_an_entry_that_its_delete_saw_only_in_the_other_store() {
+    let mut node = node(StoreKind::Consul, StoreKind::Etcd);
+    let elsewhere = set(&node);
+    node.wait(millis(1));
+    node.op(OpKind::Delete);
+    node.done(Side::A, Ok(OpEffect::Removed { seen: Some(elsewhere.clone()), at: time_of(node.now) }));
+    node.task_done(node.tasks()[0].0, Ok(TaskResult::Done));
+
+    let [(_, Side::A, Task::Retract { retraction, .. })] = &node.tasks()[..] else { panic!("{:?}", node.out) };
+    assert!(retraction.overwrite(None, &elsewhere, node.now).is_some());
 }

@@ -151,9 +151,9 @@ fn task_for(
     let written_at = written_at.filter(|at| is_plain && is_recent(*at));
     match work {
         Work::Delete(Deletion::Key) => Task::Delete { key },
-        Work::Delete(Deletion::Entries { seen, at }) => {
+        Work::Delete(Deletion::Entries { seen, held, at }) => {
             let period = at.filter(|at| is_recent(*at)).map(|at| period_before(at, in_flight));
-            Task::Remove { key, removal: Removal { seen, period } }
+            Task::Remove { key, removal: Removal { seen, held, period } }
         }
         Work::Merge(delta) if is_membership(&delta) || is_new => Task::Merge { key, delta, written_at },
         Work::Merge(delta) => {

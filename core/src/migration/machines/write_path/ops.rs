@@ -220,7 +220,8 @@ impl Ops {
             }
             Ok(OpEffect::Removed { seen, at }) => {
                 shared.forget_deleted(&key);
-                self.acknowledged(shared, id, side, &key, Work::Delete(Deletion::Entries { seen, at: Some(at) }), now);
+                let deletion = Deletion::Entries { seen, held: intent.map(|intent| intent.delta), at: Some(at) };
+                self.acknowledged(shared, id, side, &key, Work::Delete(deletion), now);
             }
             Ok(OpEffect::Unchanged) => {
                 match intent {

@@ -56,7 +56,7 @@ pub(crate) fn delivered(shared: &mut Shared, side: Side, task: &Task, result: &T
             // Older versions of the seen entries may have been on their way too.
             let recent = removal.seen.as_ref().and_then(|seen| written_since(seen, period.start, now));
             if let Some(entries) = union(recent.as_ref(), missed, now) {
-                removed(shared, side, key, entries, recent, now);
+                removed(shared, side, key, entries, removal.held.clone(), now);
             }
         }
         _ => {}

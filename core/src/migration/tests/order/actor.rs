@@ -19,7 +19,7 @@ pub(super) struct Actor {
 impl Actor {
     pub(super) async fn operate(self, id: OpId, side: Side, change: Change) {
         let effect = match change {
-            Change::Delete => self.delete(side).await,
+            Change::Delete => self.delete(id, side).await,
             Change::Put(name, number) => self.edit(side, |map, now| map.insert(now, name, number)).await,
             Change::Remove(name) => self.edit(side, |map, now| _ = map.remove(now, name)).await,
         };
@@ -69,14 +69,27 @@ impl Actor {
         }
     }
 
-    async fn delete(&self, side: Side) -> OpEffect {
+    async fn delete(&self, id: OpId, side: Side) -> OpEffect {
         loop {
             let began = time_of(self.now());
             let (seen, version) = self.read(side).await;
-            let at = if seen.is_some() { time_of(self.now()) } else { began };
+            let Some(held) = seen.clone() else {
+                // The actor gives up on a slow read of the other store, so either outcome must be safe.
+                let peeks = began % 4 != 2;
+                let seen = if peeks { self.read(side.other()).await.0 } else { None };
+                if (seen.is_some() || self.is_gossip(side)) && self.read(side).await.0.is_some() {
+                    continue;
+                }
+                if self.is_gossip(side) {
+                    self.gossip(|store, now| store.delete(now, KEY)).unwrap();
+                }
+                return OpEffect::Removed { seen, at: began };
+            };
+            self.report(Input::Intent { id, delta: held });
+            let at = time_of(self.now());
             if self.is_gossip(side) {
                 self.gossip(|store, now| store.delete(now, KEY)).unwrap();
-            } else if seen.is_some() && !self.replace(side, version, None).await {
+            } else if !self.replace(side, version, None).await {
                 continue;
             }
             return OpEffect::Removed { seen, at };
