@@ -235,7 +235,7 @@ impl Import {
                 _ if !self.writes(outcome) => true,
                 Found::Undecodable => {
                     store.delete(&self.key).await?;
-                    self.create(store).await?
+                    if self.is_plain() { self.write_plain().await.map(|()| true)? } else { self.create(store).await? }
                 }
                 _ if self.is_plain() => self.write_plain().await.map(|()| true)?,
                 Found::Equal => true,
@@ -256,6 +256,11 @@ impl Import {
             return Ok(outcome);
         }
 
+        // The mirror orders a plain write among the other nodes' changes. A direct copy would race with them.
+        if self.is_plain() && copy != Found::Undecodable {
+            self.wait_for_outbox().await?;
+            return Ok(outcome);
+        }
         self.copy_to(mirror, secondary, copy).await.inspect_err(|_| self.distrust_parity())?;
         Ok(outcome)
     }
