@@ -3,6 +3,7 @@
 pub(super) mod combine;
 mod delete;
 pub(crate) mod keyless;
+mod mirrored;
 pub(super) mod order;
 pub(super) mod receive;
 pub(super) mod recreation;

@@ -51,7 +51,7 @@ pub(crate) fn may_precede(removed: i64, changed: i64, now: Now) -> bool {
 }
 
 /// Returns the latest stamp up to `limit`.
-fn latest_stamp(value: &Value, limit: i64) -> Option<i64> {
+pub(super) fn latest_stamp(value: &Value, limit: i64) -> Option<i64> {
     let mut latest = None;
     value.with_stamps(|stamp| {
         latest = latest.max((stamp <= limit).then_some(stamp));
