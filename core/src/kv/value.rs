@@ -275,6 +275,11 @@ impl Value {
         self.erased().with_stamps(&mut keep)
     }
 
+    /// Returns `true` if every part of the value has a stamp.
+    pub(crate) fn is_last_writer_wins(&self) -> bool {
+        self.with_stamps(|_| true).is_some()
+    }
+
     /// See [`Mergeable::removal_of`].
     pub(super) fn removal_of(&self, change: &Self) -> Option<i64> {
         self.erased().removal_of(change.erased())

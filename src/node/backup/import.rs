@@ -233,11 +233,11 @@ impl Import {
             let outcome = found.max(copy).outcome(self.options.on_difference == OnDifference::Overwrite);
             let is_done = match found {
                 _ if !self.writes(outcome) => true,
+                _ if self.is_plain() => self.write_plain(found).await.map(|()| true)?,
                 Found::Undecodable => {
                     store.delete(&self.key).await?;
-                    if self.is_plain() { self.write_plain().await.map(|()| true)? } else { self.create(store).await? }
+                    self.create(store).await?
                 }
-                _ if self.is_plain() => self.write_plain().await.map(|()| true)?,
                 Found::Equal => true,
                 Found::Missing => self.create(store).await?,
                 Found::Different { version } => store.replace(&self.key, version, Some(self.value.clone())).await?,

@@ -33,7 +33,7 @@ pub fn is_membership(value: &Value) -> bool {
 
 /// Returns whether the value's type is last-writer-wins, so that each of its entries has a stamp.
 pub(crate) fn has_stamps(value: &Value) -> bool {
-    value.with_stamps(|_| true).is_some()
+    value.is_last_writer_wins()
 }
 
 /// Returns the value without its tombstones, or `None` if nothing else is left.

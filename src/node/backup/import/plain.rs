@@ -6,7 +6,7 @@ use annulus_core::kv::raw::RawValue;
 use annulus_core::kv::{CasAction, LwwMap, StoreError, Value};
 use serde_json::Value as Json;
 
-use super::{Import, OnDifference};
+use super::{Found, Import, OnDifference};
 
 impl Import {
     pub(super) fn is_plain(&self) -> bool {
@@ -14,7 +14,11 @@ impl Import {
     }
 
     /// Writes the value with the current time, and removes the key's other entries.
-    pub(super) async fn write_plain(&self) -> Result<(), StoreError> {
+    pub(super) async fn write_plain(&self, found: Found) -> Result<(), StoreError> {
+        if found == Found::Undecodable {
+            self.stores.primary.delete(&self.key).await?;
+        }
+
         let node = &self.stores.node;
         let now = node.now();
         let raw = RawValue::of(&self.value);

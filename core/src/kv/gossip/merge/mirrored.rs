@@ -28,7 +28,7 @@ impl GossipStore {
     pub fn orders_mirrored(&self, key: &str, sample: Option<&Value>) -> bool {
         let Some(codec) = self.codecs.of_key(key) else { return false };
         let sample = sample.cloned().or_else(|| Some(self.get(key)?.value)).or_else(|| codec.empty());
-        codec.holds_values() && self.all_discard(&codec) && sample.is_none_or(|sample| has_stamps(&sample))
+        codec.holds_values() && self.all_discard(&codec) && sample.is_none_or(|sample| sample.is_last_writer_wins())
     }
 
     /// Merges writes of which the first was acknowledged at `at`, in microseconds since the Unix epoch. Returns the
@@ -142,10 +142,6 @@ impl GossipStore {
             self.contents.lock().outputs.push_back(Output::Discarded { key: key.into(), change, removed_at });
         }
     }
-}
-
-fn has_stamps(value: &Value) -> bool {
-    value.with_stamps(|_| true).is_some()
 }
 
 fn later_than(value: &Value, micros: i64) -> Option<Value> {

@@ -70,7 +70,7 @@ impl GossipStore {
     /// Keeps a purged delete for [`Self::restore_cutoff`], unless the key's type is known not to need it.
     pub(super) fn remember_cutoff(&self, key: &str, purged: &Slot) {
         let codec = purged.route().clone().for_key(key);
-        if codec.holds_values() && codec.empty().is_none_or(|empty| empty.with_stamps(|_| true).is_none()) {
+        if codec.holds_values() && codec.empty().is_none_or(|empty| !empty.is_last_writer_wins()) {
             self.contents.lock().purged_deletes.insert(key.into(), purged.liveness());
         }
     }
@@ -82,7 +82,7 @@ impl GossipStore {
     pub(super) fn restore_cutoff(&self, now: Now, key: &str, new: &mut Stored) {
         let Some(delete) = self.contents.lock().purged_deletes.get(key) else { return };
         let is_earlier = new.liveness.follows(delete) && delete.expired(now, self.config.obsolete_timeout);
-        if is_earlier && new.value.with_stamps(|_| true).is_none() {
+        if is_earlier && !new.value.is_last_writer_wins() {
             new.liveness = new.liveness.merge(delete, &new.codec);
         }
     }

@@ -59,7 +59,7 @@ impl Stored {
         if self.liveness.deleted {
             return self.is_old_delete() && self.own.is_none();
         }
-        self.value.with_stamps(|_| true).is_some() && self.value.without_tombstones(None).1 == 0
+        self.value.is_last_writer_wins() && self.value.without_tombstones(None).1 == 0
     }
 }
 

@@ -255,7 +255,7 @@ pub(crate) fn next_cut(now: Now, oldest: i64) -> i64 {
 /// erase entries that were created again. In a last-writer-wins type they cannot, so it keeps them.
 fn without_future_tombstones(value: &Value, now: Now, horizon: i64) -> Value {
     let future = now.unix_secs() + 1;
-    if horizon <= future || value.with_stamps(|_| true).is_some() {
+    if horizon <= future || value.is_last_writer_wins() {
         return value.clone();
     }
     let rest = value.without_tombstones(Some(horizon)).0;
