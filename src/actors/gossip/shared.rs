@@ -167,7 +167,7 @@ impl GossipShared {
                     self.events.publish(NodeEvent::EntriesRefused { key: key.to_string(), refused });
                 }
                 Output::Discarded { key, change, removed_at } => {
-                    self.tell_mirror(WriteRevised::Discarded { key, change, removed_at })
+                    self.tell_mirror(WriteRevised::Discarded { key, change, removed_at });
                 }
                 Output::Amended { key, change } => self.tell_mirror(WriteRevised::Amended { key, change }),
                 Output::DeleteHorizon { unix_secs } => {
