@@ -81,6 +81,7 @@ pub use self::model::message::{Input, KeyCopy, OpEffect, OpId, OpKind, OpOutcome
 pub use self::model::objection::Objection;
 #[cfg(any(test, feature = "inspect"))]
 pub(crate) use self::model::objection::{ppm, would_move};
+#[cfg(any(test, feature = "inspect"))]
 pub(crate) use self::model::peers::{Match, match_instances};
 pub use self::model::peers::{Peer, PeerKind};
 pub use self::model::problem::{MigrationFault, MigrationProblem};
