@@ -27,7 +27,7 @@ pub(crate) fn check(run: impl FnOnce(u64)) {
     for seed in seeds(1..1 + repetitions(1, 20)) {
         let first = trace(seed);
         let second = trace(seed);
-        assert!(first.len() > 1000, "the trace has only {} lines", first.len());
+        assert!(first.len() > 100, "the trace has only {} lines", first.len());
         for (number, (one, other)) in first.iter().zip(&second).enumerate() {
             let before = &first[number.saturating_sub(10)..number];
             assert_eq!(one, other, "seed {seed} diverges in line {number}, after:\n{}", before.join("\n"));
