@@ -275,8 +275,8 @@ impl World {
         self.start_service(number);
     }
 
-    /// Starts a node's shard tables and its watch of one value type. In ordinary operation, only registers the node with
-    /// the load balancer.
+    /// Starts a node's shard tables and its watch of one value type. In ordinary operation, only registers the node
+    /// with the load balancer.
     fn start_service(&mut self, number: usize) {
         if self.setup.subject == Subject::OrdinaryOperation {
             return self.balancer.add(number, self.node(number));

@@ -161,7 +161,7 @@ pub enum NotOnDisks {
     /// The client's node has been dropped, or its store never had one.
     #[error("{NO_NODE}")]
     NoNode,
-    /// The store could not create the key that a removal of entries needs beside an earlier release, for this reason.
+    /// The store could not create the key, for this reason. Beside an earlier release, a removal of entries needs one.
     #[error("the removal is not on disks: {0}")]
     NotStored(String),
 }

@@ -146,8 +146,8 @@ impl GossipShared {
         self.publish(&mut store)
     }
 
-    /// Publishes, broadcasts and reports the store's pending outputs. The caller holds the store's lock, so changes from
-    /// all writers stay in order.
+    /// Publishes, broadcasts and reports the store's pending outputs. The caller holds the store's lock, so changes
+    /// from all writers stay in order.
     pub(super) fn publish(&self, store: &mut GossipStore) -> Option<Sending> {
         let mut broadcasts = Vec::new();
         let mut changed = BTreeMap::new();

@@ -143,8 +143,8 @@ impl MonotonicRead {
 
     /// Returns the result to deliver when a store reports `incoming`.
     ///
-    /// `generation` is that of the [`crate::migration::View`] under which the report was requested. Late values from before a flip
-    /// are merged, and late deletions are ignored.
+    /// `generation` is that of the [`crate::migration::View`] under which the report was requested. Late values from
+    /// before a flip are merged, and late deletions are ignored.
     pub fn deliver(&mut self, generation: u64, incoming: Option<Value>, now: Now) -> Read {
         if generation > self.generation {
             self.generation = generation;

@@ -31,14 +31,14 @@ pub struct MultiConfig {
     pub request_rate: u32,
     /// The number of keys that one request can read from each side, at least 1. Default: 1.
     pub max_batch: [usize; 2],
-    /// The key prefixes that a backfill copies. [`Input::Prefixes`](crate::migration::Input::Prefixes) changes them later.
-    /// Default: the empty prefix, which matches every key.
+    /// The key prefixes that a backfill copies. [`Input::Prefixes`](crate::migration::Input::Prefixes) changes them
+    /// later. Default: the empty prefix, which matches every key.
     pub prefixes: Vec<String>,
     /// The prefix of all the fleet's keys, including those without a codec on this node. If set, the `prefix` gate
     /// cannot open until an [`Input::Unmirrored`](crate::migration::Input::Unmirrored) arrives. Default: `None`.
     pub shared_prefix: Option<String>,
-    /// The key of the [migration record](crate::migration::Record) in both stores. A node without one, such as an observer, never
-    /// removes a value by itself. Default: `None`.
+    /// The key of the [migration record](crate::migration::Record) in both stores. A node without one, such as an
+    /// observer, never removes a value by itself. Default: `None`.
     pub record_key: Option<Arc<str>>,
     /// Whether to hold operations until the first runtime configuration arrives, so that a node that starts during a
     /// migration does not write to the wrong primary. Default: false, because a node without a runtime file would wait

@@ -16,12 +16,13 @@ use super::view::View;
 use crate::kv::beacons::Arrival;
 use crate::kv::{Listing, StoreError, StoreKind, Value};
 
-/// The ID of a user operation, chosen by the actor. It must never be reused, even after [`crate::migration::MultiCore::resume`],
-/// because writes from operations before the restart may still be in flight.
+/// The ID of a user operation, chosen by the actor. It must never be reused, even after
+/// [`crate::migration::MultiCore::resume`], because writes from operations before the restart may still be in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct OpId(pub u64);
 
-/// The ID of a background task, chosen by the core. It is never reused, even after [`crate::migration::MultiCore::resume`].
+/// The ID of a background task, chosen by the core. It is never reused, even after
+/// [`crate::migration::MultiCore::resume`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TaskId(pub u64);
 

@@ -28,7 +28,8 @@ use crate::kv::pair::{ExtendedPair, Extension, MAX_VALUE_LEN};
 use crate::kv::value::Value;
 use crate::wire::message::UserBroadcast;
 
-/// Follows the key's name in the broadcast queue. These broadcasts and those of the key must not replace each other.
+/// Is appended to a key's name in broadcasts of its keyless tombstones. The queue would otherwise let them supersede
+/// the key's other broadcasts.
 pub(crate) const QUEUE_SUFFIX: &str = "\0keyless";
 
 impl GossipStore {

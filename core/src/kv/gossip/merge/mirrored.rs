@@ -35,8 +35,8 @@ impl GossipStore {
     /// key's earlier value. Without `may_create`, a missing key takes only the tombstones.
     ///
     /// # Errors
-    /// Returns [`StoreError::Absent`] if a delete or keyless tombstones followed all the writes, and otherwise fails like
-    /// [`GossipStore::join`].
+    /// Returns [`StoreError::Absent`] if a delete or keyless tombstones followed all the writes, and otherwise fails
+    /// like [`GossipStore::join`].
     pub fn merge_mirrored(
         &mut self,
         now: Now,

@@ -4,8 +4,8 @@
 //! [keyless tombstones](super::keyless). All three are saved and sent to peers, so a restart loses none of them. The
 //! store and the model in `gossip/tests/order_model.rs` both call [`join`].
 //!
-//! For example, node A writes the entry `x` at 1 and node B removes it at 2, before it has the key. Node C deletes the
-//! key at 0. In whichever order the three rows are joined, the key exists from 1 on, and `x` is removed.
+//! For example, node A deletes a key at time 1, node B writes its entry `x` at 2, and node C removes `x` at 3 without
+//! having the key. In whichever order the three rows are joined, the key exists and `x` is removed.
 
 use crate::clock::Now;
 use crate::kv::codec::KeyCodec;
@@ -38,7 +38,7 @@ pub(crate) struct Joined<E> {
     pub(crate) keeps_local: bool,
     /// The entries to merge into the content. `None` if the key is missing or deleted, or if there are none.
     pub(crate) added: Option<E>,
-    /// The part of `added` that was keyless until now.
+    /// The keyless tombstones that the join moves into the content. They are a part of `added`.
     pub(crate) applied: Option<E>,
     pub(crate) keyless: Option<E>,
 }

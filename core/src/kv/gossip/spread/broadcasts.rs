@@ -88,8 +88,8 @@ impl GossipStore {
 }
 
 impl Stored {
-    /// Returns this node's changes, without the parts that have since been removed or replaced. The record of them lasts
-    /// while the node keeps writing the key, so it can outlast the tombstones.
+    /// Returns this node's changes, without the parts that have since been removed or replaced. The record of them
+    /// lasts while the node keeps writing the key, so it can outlast the tombstones.
     fn remaining_own_change(&self, now: Now) -> Option<Value> {
         let own = &self.own.as_ref()?.change;
         if self.liveness.deleted || own.is_same(&self.value) {
