@@ -17,7 +17,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::afterwards::deploys::{self, Version};
 use crate::server::{Link, Server};
-use crate::{SECOND, values};
+use crate::{SECOND, replay, values};
 
 pub(crate) const NODES: usize = 3;
 /// The number of the second cluster's only node.
@@ -166,10 +166,12 @@ pub(crate) struct Fleet {
 impl Fleet {
     pub(crate) fn start(setup: Setup) -> Self {
         let stores = [Stores::Old; NODES].map(Cell::new);
+        let runtime_file = RuntimeFile::missing_in(replay::directory());
+        runtime_file.write(WIRED);
         let deployment = Rc::new(Deployment {
             stores,
             ids: std::array::from_fn(Cell::new),
-            runtime_file: RuntimeFile::new(WIRED),
+            runtime_file,
             version: Cell::new(None),
             persistence: Cell::new(if setup.durable { Persistence::Durable } else { Persistence::Memory }),
             replacements: RefCell::default(),

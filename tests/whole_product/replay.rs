@@ -3,10 +3,13 @@
 //! A trace has every log event and span of the nodes and the test, at all levels, in order and with its virtual time.
 
 use std::fmt;
+use std::path::Path;
 use std::process::Command;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use annulus_core::test_support::seeds::{repetitions, seeds};
+use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tracing::Level;
@@ -25,8 +28,9 @@ pub(crate) fn check(run: impl FnOnce(u64)) {
     }
     // Odd seeds have the most faults.
     for seed in seeds(1..1 + repetitions(1, 20)) {
-        let first = trace(seed);
-        let second = trace(seed);
+        let root = tempfile::tempdir().unwrap();
+        let first = trace(seed, root.path());
+        let second = trace(seed, root.path());
         assert!(first.len() > 100, "the trace has only {} lines", first.len());
         for (number, (one, other)) in first.iter().zip(&second).enumerate() {
             let before = &first[number.saturating_sub(10)..number];
@@ -37,19 +41,23 @@ pub(crate) fn check(run: impl FnOnce(u64)) {
     }
 }
 
-fn trace(seed: u64) -> Vec<String> {
-    let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", std::thread::current().name().unwrap()]).env(TRACED_SEED, seed.to_string());
-    let output = child.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-    String::from_utf8_lossy(&output.stderr).lines().map(without_temporary_names).collect()
+/// Returns a directory for a fleet's files. Paths are a part of the configuration, so a replay must use the same ones.
+pub(crate) fn directory() -> TempDir {
+    static CREATED: AtomicUsize = AtomicUsize::new(0);
+    if std::env::var_os(TRACED_SEED).is_none() {
+        return tempfile::tempdir().unwrap();
+    }
+    let name = format!("fleet-{}", CREATED.fetch_add(1, Ordering::Relaxed));
+    tempfile::Builder::new().prefix(&name).rand_bytes(0).tempdir().unwrap()
 }
 
-/// Removes the names of temporary directories, such as `/.tmpA1b2C3`, and the hash that covers a runtime file's path.
-fn without_temporary_names(line: &str) -> String {
-    let line = line.split_once("runtime_config_changed").map_or(line, |(before_hash, _)| before_hash);
-    let Some((before, rest)) = line.split_once("/.tmp") else { return line.to_owned() };
-    before.to_owned() + &without_temporary_names(rest.trim_start_matches(char::is_alphanumeric))
+fn trace(seed: u64, root: &Path) -> Vec<String> {
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    child.args(["--exact", std::thread::current().name().unwrap()]);
+    child.env(TRACED_SEED, seed.to_string()).env("TMPDIR", root);
+    let output = child.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    String::from_utf8_lossy(&output.stderr).lines().map(str::to_owned).collect()
 }
 
 #[derive(Default)]

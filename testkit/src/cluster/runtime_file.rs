@@ -27,7 +27,11 @@ impl RuntimeFile {
 
     /// A path at which there is no file yet.
     pub fn missing() -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        Self::missing_in(tempfile::tempdir().unwrap())
+    }
+
+    /// A path in `directory` at which there is no file yet.
+    pub fn missing_in(directory: tempfile::TempDir) -> Self {
         let path = directory.path().join("runtime.yaml");
         Self { directory, path }
     }
