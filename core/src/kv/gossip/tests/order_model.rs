@@ -98,8 +98,16 @@ struct State {
     now: u8,
     /// The live entries after applying the changes in order, or `None` while the key must be absent.
     expected: Option<Slots>,
-    /// When each entry was last removed. Only a model with restarts needs it.
-    removed: [u8; ENTRIES],
+    /// Only a model with restarts needs it.
+    removals: Removals,
+}
+
+#[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
+struct Removals {
+    /// When the key was last deleted.
+    key: u8,
+    /// For each entry, the time before which its values must stay removed.
+    entries: [u8; ENTRIES],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -223,23 +231,27 @@ impl Model for Order {
             Action::Write { node, entry, is_live } => {
                 state.now += 1;
                 let slot = Slot { stamp: state.now, is_live };
+                // Such a write takes the place of the entry's tombstone, and a restart can lose both. See rule 4.
+                if is_live && state.nodes[node].row.liveness.delete_micros < micros(state.removals.key) {
+                    state.removals.entries[entry] = state.removals.key;
+                }
                 self.write(&mut state.nodes[node], entry, slot);
                 if is_live {
                     state.expected.get_or_insert_default().0[entry] = slot;
                 } else {
                     state.expected = state.expected.map(|slots| slots.only(|other, _| other != entry));
-                    state.removed[entry] = state.now;
+                    state.removals.entries[entry] = state.now;
                 }
             }
             Action::Delete { node } => {
                 state.now += 1;
                 self.delete(&mut state.nodes[node], state.now);
                 state.expected = None;
-                state.removed = [state.now; ENTRIES];
+                state.removals = Removals { key: state.now, entries: [state.now; ENTRIES] };
             }
         }
         if !self.has_restarts {
-            state.removed = Default::default();
+            state.removals = Removals::default();
         }
         // The nodes are interchangeable.
         state.nodes.sort();
@@ -249,7 +261,8 @@ impl Model for Order {
     fn properties(&self) -> Vec<Property<Self>> {
         if self.has_restarts {
             return vec![Property::<Self>::always(STAYS_REMOVED, |model, state| {
-                let has_returned = |entry: usize, slot: Slot| slot.is_live && slot.stamp < state.removed[entry];
+                let has_returned =
+                    |entry: usize, slot: Slot| slot.is_live && slot.stamp < state.removals.entries[entry];
                 let is_right = |node: &Node| node.row.content.unwrap_or_default().only(has_returned).is_empty();
                 state.nodes.iter().all(is_right) || !model.is_quiet(state)
             })];
