@@ -233,7 +233,7 @@ impl Import {
             let outcome = found.max(copy).outcome(self.options.on_difference == OnDifference::Overwrite);
             let is_done = match found {
                 _ if !self.writes(outcome) => true,
-                _ if self.is_plain() => self.write_plain(found).await.map(|()| true)?,
+                _ if self.is_plain() => self.write_plain(found, copy).await.map(|()| true)?,
                 Found::Undecodable => {
                     store.delete(&self.key).await?;
                     self.create(store).await?

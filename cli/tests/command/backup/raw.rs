@@ -5,15 +5,16 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 
+use annulus::testing::MemoryBackend;
 use annulus_testkit::checks::releases::released;
 use annulus_testkit::child_process::{ChildGuard, clean_command};
 use annulus_testkit::cluster::agent::Agent;
 use annulus_testkit::servers::consul::{self, Consul};
 use serde_json::{Value, json};
 
-use super::application::{expect, with_types};
+use super::application::{Application, expect, with_types};
 use super::saved_forms::utf16;
-use super::single;
+use super::{mirrored, on_backend, single};
 
 const INTO: &str = "--into annulus/kv/old";
 
@@ -92,6 +93,18 @@ async fn raw_keys_are_compared_by_content_and_keep_their_flags() {
     app.import(file, INTO, 0, &["1 skipped"]);
     app.import(file, &format!("{INTO} --overwrite"), 0, &["1 replaced"]);
     assert_eq!(app.run("kv get --raw annulus/kv/old/a", 0, &[]), "one");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overwriting_removes_an_entry_that_only_the_secondary_has() {
+    let backend = MemoryBackend::default();
+    let build = |builder| with_types(builder).backend("old", backend.clone());
+    let app = Application::start("a", |config| mirrored(config, "memberlist", "old"), build).await;
+    let in_old = on_backend(&backend, with_types).await;
+    in_old.run(r#"kv put annulus/kv/old/a {"other":1}"#, 0, &[]);
+
+    app.import(r#"[{"key":"a","value":"b25l"}]"#, &format!("{INTO} --overwrite"), 0, &["1 replaced"]);
+    assert_eq!(in_old.run("kv get --raw annulus/kv/old/a", 0, &[]), "one");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
