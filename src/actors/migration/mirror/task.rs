@@ -27,7 +27,12 @@ pub(super) async fn run(
 async fn execute(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskResult, StoreError> {
     let store = &*shared.side(side);
     let gossip = shared.gossip.as_ref().filter(|_| store.name() == StoreKind::Memberlist);
-    if let Task::Merge { key, .. } | Task::Resend { key, .. } | Task::Delete { key } = &task {
+    if let Task::Merge { key, .. }
+    | Task::Resend { key, .. }
+    | Task::Delete { key }
+    | Task::Remove { key, .. }
+    | Task::Retract { key, .. } = &task
+    {
         shared.check_caught_up(side, key)?;
     }
     Ok(match task {
