@@ -1,6 +1,7 @@
 //! The gossip store's data, kept where it outlives the gossip actor.
 
 pub(super) mod doubts;
+pub(super) mod fate;
 pub(super) mod fleet;
 pub(super) mod history;
 pub(super) mod journal;
@@ -12,7 +13,6 @@ mod occupancy;
 mod packed;
 pub(super) mod peers;
 mod purged_deletes;
-pub(super) mod races;
 pub(super) mod retained;
 pub(super) mod roster;
 pub(super) mod slot;
@@ -20,7 +20,7 @@ pub(super) mod stored;
 pub(super) mod tombstone_counts;
 mod unknown_keys;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -30,6 +30,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::doubts::Doubts;
+use self::fate::Fate;
 use self::fleet::FleetView;
 use self::history::{History, RecordedMessage, RecordedMessages};
 use self::journal::Journal;
@@ -37,7 +38,6 @@ use self::key_table::KeyTable;
 use self::keyless::KeylessTable;
 use self::ledger::Ledger;
 use self::purged_deletes::PurgedDeletes;
-use self::races::Races;
 use self::slot::Slot;
 use self::stored::Stored;
 use self::tombstone_counts::{TombstoneCount, TombstoneCounts};
@@ -188,7 +188,8 @@ pub(crate) struct State {
     /// The removals that are kept for the removal window.
     pub(crate) ledger: Ledger,
     pub(crate) fleet: FleetView,
-    pub(crate) races: Races,
+    /// An entry ends when its key is purged.
+    pub(crate) fates: BTreeMap<Arc<str>, Fate>,
     pub(crate) doubts: Doubts,
     /// Set if the node has a disk.
     pub(crate) journal: Option<Journal>,
@@ -271,7 +272,7 @@ impl State {
         self.tombstones.purged(&key, old.tombstones());
         self.ledger.remove(&key, &old);
         self.unsettled.remove(&key);
-        self.races.fates.remove(&key);
+        self.fates.remove(&key);
         if let Some(journal) = &mut self.journal {
             journal.add(&key, old.route());
         }

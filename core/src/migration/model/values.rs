@@ -31,11 +31,6 @@ pub fn is_membership(value: &Value) -> bool {
     value.is::<Desc>() || value.is::<PartitionRingDesc>() || value.is::<Board>()
 }
 
-/// Returns whether the value's type is last-writer-wins, so that each of its entries has a stamp.
-pub(crate) fn has_stamps(value: &Value) -> bool {
-    value.is_last_writer_wins()
-}
-
 /// Returns the value without its tombstones, or `None` if nothing else is left.
 pub(crate) fn live(value: Option<&Value>, now: Now) -> Option<Value> {
     let live = value?.without_tombstones(None).0;
@@ -167,7 +162,7 @@ impl Overwrite {
     #[must_use]
     pub fn of_discarded(discarded: &Value, original: Option<&Value>, copy: Option<&Value>, now: Now) -> Option<Self> {
         let covered = within(copy, Some(discarded), now);
-        if has_stamps(discarded) {
+        if discarded.is_last_writer_wins() {
             let emptied = copy.filter(|_| original.is_none() && live(copy, now).is_none());
             let seen = Difference::between(original, covered.as_ref(), now).extra.or_else(|| emptied.cloned())?;
             return Some(Self { seen, with: None });
@@ -213,7 +208,7 @@ impl Overwrite {
         };
         let is_wanted = |value: &Value| Difference::between(Some(&wanted), Some(value), now).is_empty();
         // Without stamps, a tombstone that outlasts a delete would reject the entry when it is created again.
-        let is_unordered_delete = with.is_none() && !has_stamps(current);
+        let is_unordered_delete = with.is_none() && !current.is_last_writer_wins();
         if is_unordered_delete && minus(Some(current), Some(&wanted), now).is_some() {
             Edit::Replace(Some(wanted))
         } else if is_wanted(current) {

@@ -178,7 +178,7 @@ impl GossipStore {
     /// Makes this node's tombstones a part of its changes to the key, so that their confirmation asks for the key.
     fn adopt_as_own(&mut self, now: Now, key: &str, applied: &Value) {
         let Some(mut stored) = self.lookup(key) else { return };
-        self.contents.lock().races.fate_mut(key).repeated = stored.version;
+        self.contents.lock().fates.entry(key.into()).or_default().repeated = stored.version;
         stored.own = Some(OwnChange::with(stored.own, applied, &stored.codec, now));
         self.put_back(key, stored);
     }

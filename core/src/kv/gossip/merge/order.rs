@@ -16,7 +16,7 @@
 //!
 //! Stamps decide only between changes that did not see each other. A delete is dated after the entries that it saw, and
 //! a key that was created after it keeps all its entries. Where a change cannot be repeated, the node records the loss
-//! in the key's [`Fate`](crate::kv::gossip::state::races::Fate), and a confirmation fails.
+//! in the key's [`Fate`](crate::kv::gossip::state::fate::Fate), and a confirmation fails.
 
 use std::time::Duration;
 
@@ -87,7 +87,7 @@ impl GossipStore {
     /// Returns a key's state for a local operation. Forgets that the previous operation was discarded, so that a retry
     /// can be confirmed.
     pub(crate) fn begin_operation(&self, key: &str) -> Option<Stored> {
-        if let Some(fate) = self.contents.lock().races.fates.get_mut(key) {
+        if let Some(fate) = self.contents.lock().fates.get_mut(key) {
             fate.is_latest_lost = false;
         }
         self.lookup(key)
@@ -100,7 +100,7 @@ impl GossipStore {
         if discards(&own.change) {
             let is_latest_lost = discards(&own.latest);
             let mut state = self.contents.lock();
-            let fate = state.races.fate_mut(key);
+            let fate = state.fates.entry(key.into()).or_default();
             fate.entries_lost = stored.version;
             fate.is_latest_lost |= is_latest_lost;
         }
@@ -137,7 +137,7 @@ impl GossipStore {
 
         let version = self.contents.current_version(key);
         let mut state = self.contents.lock();
-        let fate = state.races.fate_mut(key);
+        let fate = state.fates.entry(key.into()).or_default();
         fate.repeated = version;
         if !is_kept {
             fate.key_lost = earlier.version;

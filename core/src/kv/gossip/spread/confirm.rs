@@ -111,7 +111,7 @@ impl GossipStore {
             asked_micros: micros(now),
             has_keyless,
         };
-        if let Some(fate) = state.races.fates.get(key).filter(|fate| fate.is_latest_lost) {
+        if let Some(fate) = state.fates.get(key).filter(|fate| fate.is_latest_lost) {
             claim.version = fate.key_lost.max(fate.entries_lost);
         }
         drop(state);
@@ -129,7 +129,7 @@ impl GossipStore {
     /// # Errors
     /// Returns [`Discarded`] if an earlier removal has discarded the change.
     pub fn attempt(&self, claim: &Claim) -> Result<u64, Discarded> {
-        let Some(fate) = self.contents.lock().races.fates.get(&*claim.key).copied() else { return Ok(0) };
+        let Some(fate) = self.contents.lock().fates.get(&*claim.key).copied() else { return Ok(0) };
         let is_removed = || {
             let held = self.lookup(&claim.key).zip(claim.change.as_ref());
             held.is_none_or(|(stored, change)| stored.whole().removal_of(change).is_some())

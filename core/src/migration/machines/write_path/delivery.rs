@@ -12,7 +12,7 @@ use crate::migration::model::event::MigrationEvent;
 use crate::migration::model::message::{Output, Task, TaskId, TaskResult};
 use crate::migration::model::order::{OrderRule, Removal, period_before, time_of};
 use crate::migration::model::queued::{Deletion, Work};
-use crate::migration::model::values::{has_stamps, is_membership};
+use crate::migration::model::values::is_membership;
 use crate::migration::shared::Shared;
 use crate::migration::shared::outbox::Started;
 use crate::migration::shared::requests::batch::Batch;
@@ -147,7 +147,8 @@ fn task_for(
     let in_flight = shared.config.in_flight;
     let is_recent =
         |at: i64| shared.policy.follows(OrderRule::OriginalTime) && at >= period_before(time_of(now), in_flight).start;
-    let is_plain = matches!(&work, Work::Merge(delta) if !is_membership(delta) && has_stamps(delta)) && !has_copies;
+    let is_plain =
+        matches!(&work, Work::Merge(delta) if !is_membership(delta) && delta.is_last_writer_wins()) && !has_copies;
     let written_at = written_at.filter(|at| is_plain && is_recent(*at));
     match work {
         Work::Delete(Deletion::Key) => Task::Delete { key },

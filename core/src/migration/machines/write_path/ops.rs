@@ -11,7 +11,7 @@ use crate::migration::model::config::side::Side;
 use crate::migration::model::message::{OpEffect, OpId, OpKind, OpOutcome, Output};
 use crate::migration::model::order::OrderRule;
 use crate::migration::model::queued::{Deletion, Work};
-use crate::migration::model::values::{has_stamps, is_membership};
+use crate::migration::model::values::is_membership;
 use crate::migration::shared::durable::Intent;
 use crate::migration::shared::outbox::Reason;
 use crate::migration::shared::rejected_writes::should_mirror_after;
@@ -422,7 +422,7 @@ impl Ops {
 /// Mirrors the removal of entries that `side` lacked. Their writes may still be on the way there.
 pub(crate) fn amended(shared: &mut Shared, key: &Arc<str>, side: Side, delta: &Value, now: Now) {
     // A central store has stored nothing, and without stamps it is unknown which writes the removal follows.
-    let is_owed = shared.config.name(side) == StoreKind::Memberlist || has_stamps(delta);
+    let is_owed = shared.config.name(side) == StoreKind::Memberlist || delta.is_last_writer_wins();
     if is_owed && shared.mirrors_to(side.other()) && shared.policy.follows(OrderRule::MirrorAbsent) {
         shared.enqueue(side.other(), key, delta, Reason::Owed, now);
     }

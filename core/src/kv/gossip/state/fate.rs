@@ -1,15 +1,5 @@
 //! What a node remembers about its changes that raced with the changes of other nodes.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-/// See the [module](self).
-#[derive(Default)]
-pub(crate) struct Races {
-    /// An entry ends when its key is purged.
-    pub(crate) fates: BTreeMap<Arc<str>, Fate>,
-}
-
 /// What became of this node's changes to a key. The numbers are versions of the key.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Fate {
@@ -21,10 +11,4 @@ pub(crate) struct Fate {
     pub(crate) entries_lost: u64,
     /// Whether this node's last operation on the key was discarded.
     pub(crate) is_latest_lost: bool,
-}
-
-impl Races {
-    pub(crate) fn fate_mut(&mut self, key: &str) -> &mut Fate {
-        self.fates.entry(key.into()).or_default()
-    }
 }
