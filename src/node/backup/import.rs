@@ -193,7 +193,10 @@ impl Import {
         self.wait_for_outbox().await?;
         let outcome = self.write().await?;
         let growth = if self.options.dry_run { self.growth(outcome)? } else { Growth::default() };
-        self.stores.check_unchanged()?;
+        // A plain write follows the migration like any other.
+        if !self.is_plain() {
+            self.stores.check_unchanged()?;
+        }
 
         let message = undecodable::entries_of(&self.value).map(|entries| format!("this node cannot decode {entries}"));
         Ok(KeyResult { imported: ImportedKey { key: self.key, outcome, message }, growth })

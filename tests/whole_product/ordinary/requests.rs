@@ -77,11 +77,6 @@ pub(super) async fn import(node: &Node, numbers: &BTreeMap<String, u64>, text_le
     Ok(())
 }
 
-/// Returns whether a flip or another stage of the migration interrupted an import, which the user then repeats.
-pub(super) fn was_interrupted(error: &anyhow::Error) -> bool {
-    error.to_string().contains("the migration moved to another stage meanwhile")
-}
-
 /// Runs `annulus kv export`, and decodes the backup.
 pub(super) async fn export(node: &Node) -> Result<Contents> {
     let backup = http(node, Method::GET, "/api/v1/export", "").await?;
