@@ -6,6 +6,7 @@ mod encryption;
 mod joining;
 mod labels;
 mod propagation;
+mod reused_addresses;
 mod srv_seeds;
 mod tls;
 mod transport_mismatch;

@@ -409,6 +409,7 @@ impl Swim {
             self.reachability.stream_answered(now, &self.shared);
         }
         if purpose.is_join() {
+            self.rejoin.contacted(to, &contact);
             self.shared.effects.push(Output::Contacted { to, contact: contact.clone() });
             self.leave.send_leave_to(to, &mut self.shared);
         }

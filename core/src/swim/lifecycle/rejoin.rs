@@ -3,6 +3,9 @@
 //! Seeds that are not live members are contacted again, and so are failed members, for one day. Otherwise, two halves
 //! of a cluster would never merge once a partition had lasted long enough for them to forget each other. memberlist has
 //! no such mechanism (hashicorp/memberlist#222). Serf has one for failed members (serf v0.10.2, serf.go, `reconnect`).
+//!
+//! A failed member's address may be reused. It is given up once a live member has it, or once the program there keeps
+//! closing the connection, as a cluster with another label does. That cluster would report each attempt as a problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -14,6 +17,7 @@ use rand::seq::IndexedRandom;
 use crate::backoff::Backoff;
 use crate::swim::config::JOIN_CONCURRENCY;
 use crate::swim::members::member::Member;
+use crate::swim::push_pull::contact::{Contact, ContactErrorKind};
 use crate::swim::shared::Shared;
 use crate::swim::timers::Timer;
 use crate::wire::message::NodeName;
@@ -23,6 +27,9 @@ const FAILED_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// Maximum number of failed members to retry. Above it, the oldest failure is dropped.
 const MAX_FAILED: usize = 256;
+
+/// Number of closed connections in a row after which a failed member is given up.
+const MAX_REJECTIONS: u32 = 3;
 
 /// Initial backoff of a node without live peers. It doubles with each attempt.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
@@ -34,11 +41,19 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(crate) struct Rejoin {
     seeds: Vec<SocketAddr>,
-    failed: BTreeMap<NodeName, (Instant, SocketAddr)>,
+    failed: BTreeMap<NodeName, Failed>,
     /// The time of the next check. A timer for any other time is stale.
     at: Option<Instant>,
     /// The number of consecutive attempts made without a live peer.
     isolated_attempts: u32,
+}
+
+#[derive(Debug)]
+struct Failed {
+    since: Instant,
+    addr: SocketAddr,
+    /// The number of attempts in a row in which the connection was closed without a response.
+    rejections: u32,
 }
 
 impl Rejoin {
@@ -53,7 +68,7 @@ impl Rejoin {
 
     /// Returns the addresses of the seeds and the failed members.
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
-        self.seeds.iter().copied().chain(self.failed.values().map(|(_, addr)| *addr)).collect()
+        self.seeds.iter().copied().chain(self.failed.values().map(|failed| failed.addr)).collect()
     }
 
     pub(crate) fn set_seeds(&mut self, now: Instant, mut seeds: Vec<SocketAddr>, shared: &mut Shared) {
@@ -68,9 +83,10 @@ impl Rejoin {
     /// Records that a member failed at time `at`.
     pub(crate) fn member_failed(&mut self, at: Instant, member: &Member) {
         let Some(addr) = member.socket_addr() else { return };
-        self.failed.insert(member.name.clone(), (at, addr));
+        self.failed.insert(member.name.clone(), Failed { since: at, addr, rejections: 0 });
         if self.failed.len() > MAX_FAILED
-            && let Some(oldest) = self.failed.iter().min_by_key(|(_, (since, _))| *since).map(|(name, _)| name.clone())
+            && let Some(oldest) =
+                self.failed.iter().min_by_key(|(_, failed)| failed.since).map(|(name, _)| name.clone())
         {
             self.failed.remove(&oldest);
         }
@@ -79,6 +95,15 @@ impl Rejoin {
     /// Stops retrying a member that is alive again.
     pub(crate) fn member_recovered(&mut self, name: &NodeName) {
         self.failed.remove(name);
+    }
+
+    /// Records the outcome of contacting an address.
+    pub(crate) fn contacted(&mut self, to: SocketAddr, contact: &Contact) {
+        let is_rejected = matches!(contact, Contact::Failed(error) if error.kind == ContactErrorKind::Closed);
+        for failed in self.failed.values_mut().filter(|failed| failed.addr == to) {
+            failed.rejections = if is_rejected { failed.rejections + 1 } else { 0 };
+        }
+        self.failed.retain(|_, failed| failed.rejections < MAX_REJECTIONS);
     }
 
     /// Resets the backoff and schedules a check in about one second.
@@ -99,13 +124,12 @@ impl Rejoin {
             return Vec::new();
         }
         self.at = None;
-        self.failed.retain(|_, (since, _)| now.saturating_duration_since(*since) < FAILED_RETENTION);
-
         let live: BTreeSet<SocketAddr> =
             shared.members.iter().filter(|m| m.is_live()).filter_map(|member| member.socket_addr()).collect();
         let missing = |addr: &SocketAddr| *addr != shared.local.addr && !live.contains(addr);
+        self.failed.retain(|_, failed| now < failed.since + FAILED_RETENTION && missing(&failed.addr));
         let seeds: Vec<SocketAddr> = self.seeds.iter().copied().filter(missing).collect();
-        let failed: Vec<SocketAddr> = self.failed.values().map(|(_, addr)| *addr).filter(missing).collect();
+        let failed: Vec<SocketAddr> = self.failed.values().map(|failed| failed.addr).collect();
         let mut targets = if shared.has_live_peers() {
             self.pick_targets(now, &seeds, &failed, shared)
         } else {
@@ -154,6 +178,7 @@ mod tests {
 
     use super::*;
     use crate::clock::Now;
+    use crate::swim::push_pull::contact::ContactError;
     use crate::swim::tests::fixture::{addr, shared};
 
     /// Runs the next check and returns its time and targets.
@@ -174,6 +199,24 @@ mod tests {
         assert_eq!(look(&mut rejoin, &mut shared).1, [addr(8), addr(9)]);
         rejoin.member_recovered(&failed.name);
         assert_eq!(look(&mut rejoin, &mut shared).1, [addr(8)]);
+    }
+
+    #[test]
+    fn a_failed_member_is_given_up_after_three_rejections_in_a_row_but_a_seed_is_not() {
+        let now = Now::read();
+        let mut rejoin = Rejoin::with_seeds(vec![addr(8)]);
+        let shared = shared(now, 3);
+        let failed = Member { addr: addr(9).ip().into(), ..Member::clone(shared.members.get(&"n3".into()).unwrap()) };
+        rejoin.member_failed(now.mono, &failed);
+
+        let closed = Contact::Failed(ContactError::closed());
+        let timeout = Contact::Failed(ContactError::new(ContactErrorKind::Timeout, "no response"));
+        for contact in [&closed, &closed, &timeout, &timeout, &timeout, &closed, &closed, &closed] {
+            assert_eq!(rejoin.addresses(), [addr(8), addr(9)]);
+            rejoin.contacted(addr(8), contact);
+            rejoin.contacted(addr(9), contact);
+        }
+        assert_eq!(rejoin.addresses(), [addr(8)]);
     }
 
     #[test]
