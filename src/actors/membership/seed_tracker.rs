@@ -7,10 +7,10 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use annulus_core::swim::{Contact, ContactError, ContactErrorKind};
-use annulus_core::wire::PacketOptions;
+use annulus_core::wire::{MemberState, PacketOptions};
 use annulus_core::wording::list_with;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,13 @@ const MAX_REASONS: usize = 3;
 
 /// Maximum addresses kept per seed. DNS can return any number.
 const MAX_ADDRESSES: usize = 256;
+
+/// How long a seed that has left in order may be missing while no other seed works. It covers a restart, and the time
+/// until DNS drops the address.
+const LEFT_SEED_GRACE: Duration = Duration::from_secs(120);
+
+/// The time from a member's leave message until its process has ended.
+const STOP_TIME: Duration = Duration::from_secs(2);
 
 /// The status of one address of a seed, or of a seed that has no address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +67,10 @@ impl SeedStatus {
     fn failed(&self) -> bool {
         self.reason.is_some() && self.address.is_some()
     }
+
+    fn works(&self) -> bool {
+        matches!(&*self.outcome, "member" | "answered" | "ourselves")
+    }
 }
 
 /// The phase of the first join.
@@ -85,6 +96,14 @@ pub(crate) struct SeedName {
     pub(crate) is_address: bool,
 }
 
+impl SeedName {
+    /// Returns `true` if the name also has addresses of the IP version of `own`, and `address` is not one of them.
+    fn is_other_family(&self, address: SocketAddr, own: SocketAddr) -> bool {
+        let is_own_family = |address: &SocketAddr| address.is_ipv4() == own.is_ipv4();
+        !is_own_family(&address) && self.addresses.iter().any(is_own_family)
+    }
+}
+
 /// The node state needed to explain a seed's status.
 pub(crate) struct SeedContext<'a> {
     pub(crate) members: &'a Members,
@@ -105,6 +124,8 @@ pub(crate) struct SeedTracker {
 struct State {
     names: Vec<SeedName>,
     contacts: BTreeMap<SocketAddr, Contacted>,
+    /// The seeds that have left in order and not returned, with the time at which this node saw that.
+    left: BTreeMap<SocketAddr, Instant>,
     phase: JoinPhase,
     /// Whether another member has ever been seen.
     had_peers: bool,
@@ -167,6 +188,7 @@ impl SeedTracker {
         let mut book = self.book();
         let current: HashSet<SocketAddr> = names.iter().flat_map(|name| name.addresses.iter().copied()).collect();
         book.contacts.retain(|address, _| current.contains(address));
+        book.left.retain(|address, _| current.contains(address));
         book.names = names;
     }
 
@@ -201,10 +223,11 @@ impl SeedTracker {
             return;
         }
         let members: HashSet<SocketAddr> = others(context).collect();
-        let mut seeds = Vec::new();
+        book.follow_leaves(now, context, &members);
+        let seeds = book.list(now, context);
+        let has_working_seed = seeds.iter().any(SeedStatus::works);
         let mut found = Vec::new();
         for name in &book.names {
-            let status_of = book.status_of(name, now, context, &members);
             if let Some(problem) = &name.problem {
                 found.push((
                     ProblemCode::SeedUnresolved,
@@ -213,12 +236,15 @@ impl SeedTracker {
                     unresolved(name, problem),
                 ));
             }
-            let failed: Vec<_> = status_of.iter().filter(|seed| seed.failed()).collect();
+            let is_expected = |address: SocketAddr| {
+                name.is_other_family(address, context.own_addr) || book.has_left(address, now, has_working_seed)
+            };
+            let is_reported = |seed: &&SeedStatus| seed.failed() && !seed.address.is_some_and(is_expected);
+            let failed: Vec<_> = seeds.iter().filter(|seed| seed.seed == name.name).filter(is_reported).collect();
             if !failed.is_empty() {
                 let text = unreachable(&failed, name.addresses.len());
                 found.push((ProblemCode::SeedUnreachable, name.name.clone(), Severity::Warning, text));
             }
-            seeds.extend(status_of);
         }
         found.truncate(MAX_PROBLEMS);
         if !has_peers {
@@ -242,6 +268,32 @@ impl SeedTracker {
 }
 
 impl State {
+    /// Records the seeds that have left, and forgets those that are among the live `members` again.
+    fn follow_leaves(&mut self, now: Instant, context: &SeedContext<'_>, members: &HashSet<SocketAddr>) {
+        let left = context.members.list.iter().filter(|member| member.state == MemberState::Left);
+        for address in left.filter_map(|member| member.socket_addr()) {
+            if self.names.iter().any(|name| name.addresses.contains(&address)) {
+                self.left.entry(address).or_insert(now);
+            }
+        }
+        self.left.retain(|address, _| !members.contains(address));
+    }
+
+    /// Returns `true` if an orderly leave explains why nothing answers at the address.
+    fn has_left(&self, address: SocketAddr, now: Instant, has_working_seed: bool) -> bool {
+        let is_vacant = |contacted: &Contacted| match &contacted.outcome {
+            Contact::Failed(error) => matches!(
+                error.kind,
+                ContactErrorKind::Refused | ContactErrorKind::Unreachable | ContactErrorKind::Timeout
+            ),
+            Contact::Answered | Contact::OwnAddress => false,
+        };
+        let Some(left_at) = self.left.get(&address) else { return false };
+        // A contact may have failed in any way before the seed joined, or while it was stopping.
+        let contacted = self.contacts.get(&address).filter(|contacted| contacted.at > *left_at + STOP_TIME);
+        contacted.is_none_or(is_vacant) && (has_working_seed || now < *left_at + LEFT_SEED_GRACE)
+    }
+
     fn list(&self, now: Instant, context: &SeedContext<'_>) -> Vec<SeedStatus> {
         let members: HashSet<SocketAddr> = others(context).collect();
         self.names.iter().flat_map(|name| self.status_of(name, now, context, &members)).collect()

@@ -195,3 +195,36 @@ fn many_seeds_make_a_bounded_number_of_problems_and_short_texts() {
     world.book.contacted(world.now + Duration::from_secs(1), "10.9.9.9:1".parse().unwrap(), Contact::Answered);
     assert_eq!(world.outcomes().len(), 200, "non-seed addresses are not tracked");
 }
+
+#[test]
+fn the_other_ip_version_of_a_name_is_no_problem_unless_it_is_the_only_one() {
+    let mut world = World::new(&[], ReadyWithoutSeeds::Always);
+    world.book.set_phase(JoinPhase::Over);
+    world.members(&[("a", A)]);
+    for (addresses, expected) in [(&[A, "[::1]:7946"][..], &[][..]), (&["[::1]:7946"], &["seed_unreachable peers"])] {
+        world.book.resolved(vec![describe_label("peers", addresses, None)]);
+        world.fails("[::1]:7946", ContactErrorKind::Refused);
+        assert_eq!(world.problems(), expected);
+    }
+}
+
+#[test]
+fn a_seed_that_has_left_is_a_problem_only_if_a_stranger_answers_or_no_seed_works_for_long() {
+    for seeds in [&[A, B][..], &[B]] {
+        let mut world = World::new(seeds, ReadyWithoutSeeds::Always);
+        world.book.set_phase(JoinPhase::Over);
+        let mut left = alive_at("b", B.parse().unwrap(), world.now);
+        left.state = MemberState::Left;
+        world.members.list = [alive_at("a", A.parse().unwrap(), world.now), left].map(Arc::new).into();
+        assert!(world.problems().is_empty());
+
+        world.members(&[("a", A)]);
+        world.now += 2 * STOP_TIME;
+        world.fails(B, ContactErrorKind::Closed);
+        assert_eq!(world.problems(), [format!("seed_unreachable {B}")]);
+        world.fails(B, ContactErrorKind::Refused);
+        assert!(world.problems().is_empty());
+        world.now += LEFT_SEED_GRACE;
+        assert_eq!(world.problems().is_empty(), seeds.contains(&A));
+    }
+}
