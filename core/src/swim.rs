@@ -342,6 +342,16 @@ impl Swim {
         self.shared.broadcasts.own_len()
     }
 
+    /// Drops the local broadcasts of the keys that were transferred in pages, unless a recipient cannot get pages.
+    pub fn drop_transferred(&mut self, is_transferred: impl Fn(&str) -> bool) {
+        let peers = self.shared.members.iter().filter(|member| member.is_live() && !self.shared.is_self(&member.name));
+        let trailers = peers.map(|member| Trailer::of(&member.announced).unwrap_or_default());
+        let without_pages: Vec<Trailer> = trailers.filter(|trailer| !trailer.pages).collect();
+        if !without_pages.iter().any(|trailer| trailer.own_types) {
+            self.shared.broadcasts.drop_own(is_transferred, without_pages.is_empty());
+        }
+    }
+
     /// Returns the number and size of the queued user broadcasts.
     #[must_use]
     pub fn queued_updates(&self) -> QueuedUpdates {

@@ -75,7 +75,7 @@ groups:
       # which can take hours, seeds that do not gossip yet are expected to be unreachable.
       - alert: AnnulusProblem
         expr: >-
-          annulus_problems{job=~"annulus", code!~"actor_panicked|alone|broadcasts_lost|clock_off|direct_path_lost|entry_overwritten|fleet_on_other_store|foreign_keys|foreign_label|future_heartbeat|id_taken|key_dated_ahead|mirror_behind|name_taken|no_active_partition|owns_nothing|partition_without_owner|primary_refuses_writes|ring_degraded|ring_failing|runtime_config_refused|runtime_file_awaited|seed_unreachable|store_lost|suspected_merge|tokens_held|too_few_instances|too_few_zones|udp_blocked"} > 0
+          annulus_problems{job=~"annulus", code!~"actor_panicked|alone|broadcasts_lost|clock_off|direct_path_lost|entry_overwritten|export_blocked|fleet_on_other_store|foreign_keys|foreign_label|future_heartbeat|id_taken|key_dated_ahead|mirror_behind|name_taken|no_active_partition|owns_nothing|partition_without_owner|primary_refuses_writes|ring_degraded|ring_failing|runtime_config_refused|runtime_file_awaited|seed_unreachable|store_lost|suspected_merge|tokens_held|too_few_instances|too_few_zones|udp_blocked"} > 0
           or
           annulus_problems{job=~"annulus", code=~"alone|seed_unreachable"} > 0
           unless on (cluster, namespace, job, instance) (
@@ -310,6 +310,16 @@ groups:
           description: A peer may be forging member announcements.
           runbook: annulus explain AnnulusIncarnationJumps
           runbook_url: 'http://{{ $labels.instance }}/explain/AnnulusIncarnationJumps'
+
+      - alert: AnnulusExportBlocked
+        expr: annulus_problems{job=~"annulus", code=~"export_blocked"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} cannot export the values in gossip.'
+          description: Backups fail, and confirmed changes may be missing. `annulus problems` names the members that are needed.
+          runbook: annulus explain AnnulusExportBlocked
+          runbook_url: 'http://{{ $labels.instance }}/explain/AnnulusExportBlocked'
 
   - name: annulus-runtime-config
     rules:

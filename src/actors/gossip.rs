@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Supervised, WrapFuture};
 use annulus_core::kv::gossip::Input;
-use annulus_core::kv::gossip::transfer::Transfers;
+use annulus_core::kv::gossip::transfer::{Reviewed, Transfers};
 use annulus_core::swim::Member;
 use bytes::Bytes;
 
@@ -30,7 +30,7 @@ use super::membership::shared::MembershipShared;
 use super::protocol::{
     Barrier, EncodeState, MembersChanged, RearmTimer, RebroadcastOwn, RemoteState, UserMessages, drillable,
 };
-use super::supervision::ask::{Deferred, deferred};
+use super::supervision::ask::{Deferred, PendingReplies, deferred};
 use super::supervision::timer::CoreTimer;
 
 /// Batches of updates that may wait in the mailbox before new ones are dropped (and repaired by push/pull).
@@ -43,6 +43,7 @@ pub(crate) struct Gossip {
     backlog: Backlog,
     /// Survives restarts, so that a node that has caught up stays ready.
     transfers: Transfers,
+    reviews: PendingReplies<Reviewed>,
     disk_outcome: Option<disk::PendingOutcome>,
     membership: Arc<MembershipShared>,
     /// The member list that the store was last given.
@@ -63,6 +64,7 @@ impl Gossip {
             timer: CoreTimer::default(),
             backlog: Backlog::default(),
             transfers,
+            reviews: PendingReplies::default(),
             disk_outcome: None,
             membership,
             members: Arc::default(),
@@ -89,6 +91,9 @@ impl Gossip {
             self.shared.report_disks(&self.transfers.disk_status(now, &self.shared.contents));
             self.shared.catch_up.publish(&self.shared.events, self.transfers.registered(), status);
             self.send_requests(ctx);
+            while let Some((id, result)) = self.transfers.poll_reviewed() {
+                self.reviews.complete(id, result);
+            }
         }
         if let Some(sending) = sending {
             let shared = self.shared.clone();
@@ -165,6 +170,7 @@ impl Supervised for Gossip {
         self.timer = CoreTimer::default();
         self.backlog = Backlog::default();
         self.members = Arc::default();
+        self.reviews = PendingReplies::default();
         self.transfers.restart();
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use annulus_core::kv::gossip::durability;
-use annulus_core::kv::gossip::transfer::{Envelope, Request, Response};
+use annulus_core::kv::gossip::transfer::{Envelope, Purpose, Request, Response, Reviewed};
 use annulus_core::kv::{CasFn, CasOutcome, Decide, StoreError, Value};
 use annulus_core::migration::{OpId, ParityReport, RuntimeMulti, Side};
 use annulus_core::ring::Desc;
@@ -152,6 +152,10 @@ message!(SendCompact => ());
 pub(crate) struct GossipNow;
 message!(GossipNow => usize);
 
+/// Drops the queued local updates of the selected keys, which the members have got in pages.
+pub(crate) struct DropTransferred(pub(crate) Box<dyn Fn(&str) -> bool + Send>);
+message!(DropTransferred => ());
+
 /// A change of the keyring.
 #[derive(Debug)]
 pub(crate) enum ChangeKeys {
@@ -228,7 +232,7 @@ message!(TransferRequest => Option<Envelope<Response>>);
 pub(crate) enum TransferOrder {
     /// Start catching up, because the first join attempt has ended.
     Begin,
-    /// Hand over the keys before leaving.
+    /// Stop taking changes of values, and hand over the keys.
     Leave,
     /// Record that a backup was imported.
     #[cfg(feature = "http")]
@@ -240,9 +244,14 @@ pub(crate) enum TransferOrder {
 }
 message!(TransferOrder => ());
 
-/// Accepts the local keys as complete. Responds with the descriptions of the doubts that this has ended.
+/// Accepts the local keys as complete. Responds with the descriptions of the doubts that this has ended, or with `None`
+/// if it has ended a wait instead.
 pub(crate) struct SkipCatchUp;
-message!(SkipCatchUp => Vec<String>);
+message!(SkipCatchUp => Option<Vec<String>>);
+
+/// Exchanges the values with every live member, and reviews their rosters. Safe to repeat.
+pub(crate) struct ReviewRosters(pub(crate) Purpose);
+message!(ReviewRosters => Reviewed);
 
 /// Reads or writes the file of values.
 #[cfg_attr(not(feature = "durable"), expect(dead_code, reason = "there is no disk actor"))]

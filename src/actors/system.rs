@@ -11,6 +11,7 @@ pub(crate) mod error;
 mod etcd_check;
 pub(crate) mod file_locks;
 mod gossip_stack;
+mod hand_over;
 mod held_values;
 pub(super) mod host_name_check;
 mod migration_setup;
@@ -32,6 +33,7 @@ use std::time::Instant;
 
 use actix::{Addr, Recipient};
 use annulus_core::kv::gossip::Contents;
+use annulus_core::kv::gossip::transfer::{Purpose, Reviewed};
 use annulus_core::kv::{Codecs, SharedStore};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -53,7 +55,7 @@ use super::migration::coordinator::Guide;
 use super::migration::coordinator::shared::GuideShared;
 use super::migration::mirror::Mirror;
 use super::migration::mirror::shared::MirrorShared;
-use super::protocol::{ReloadConfig, TransferOrder};
+use super::protocol::{ReloadConfig, ReviewRosters, TransferOrder};
 use super::ring::heartbeat::hand_over::{InstanceOptions, ShardSizes};
 use super::supervision::ask::ask;
 use super::supervision::exit::Exit;
@@ -175,6 +177,11 @@ impl System {
         if let Some(gossip) = &self.gossip {
             let _ = ask(gossip.actor.clone(), u32::MAX, || order.clone()).await;
         }
+    }
+
+    /// Exchanges the values with every live member. Returns `None` if the node does not gossip, or has ended.
+    pub(crate) async fn review_rosters(&self, purpose: Purpose) -> Option<Reviewed> {
+        ask(self.gossip.as_ref()?.actor.clone(), u32::MAX, || ReviewRosters(purpose)).await.ok()
     }
 
     /// Returns the state of catching up, if gossip is the store that this node reads.

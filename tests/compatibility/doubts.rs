@@ -13,7 +13,7 @@ use annulus_testkit::metric_value;
 use prost::Message as _;
 use reqwest::Method;
 
-use super::durable_fleet::{DOUBTS, Fleet, PACKED_VALUES};
+use super::durable_fleet::{DOUBTS, Fleet, MINUTE, PACKED_VALUES};
 use super::frames::empty_store;
 
 /// The record as nodes send it to each other.
@@ -24,7 +24,7 @@ fn read_record(folder: &Path) -> DoubtRecord {
     serde_json::from_slice(&fs::read(folder.join(DOUBTS)).unwrap()).unwrap()
 }
 
-/// Does the work of `annulus kv catch-up --skip`. The response describes the doubts and the minority that it ends.
+/// Does the work of `annulus kv accept-loss`. The response describes the doubts and the minority that it ends.
 fn skip(fleet: &Fleet) -> String {
     fleet.request(Method::DELETE, "/api/v1/catch-up", "")
 }
@@ -61,14 +61,18 @@ fn assert_ended_doubt_stays_ended(fixture: &Path) {
 }
 
 #[track_caller]
-fn assert_doubt_and_roster(fleet: &Fleet) {
+fn assert_doubt(fleet: &Fleet) {
     let problem = fleet.problem("disk_set_aside").expect("the doubt is reported");
     assert!(problem.contains("node-1") && problem.contains("1/values.redb"), "{problem}");
+}
+
+#[track_caller]
+fn assert_roster(fleet: &Fleet) {
     let ended = skip(fleet);
     assert!(ended.contains("only 1 of the 3 members"), "{ended}");
 }
 
-/// Starts nodes on `doubts.json` alone. They are not durable, because an empty disk would change the roster.
+/// Starts nodes on `doubts.json` alone.
 fn start_with_file(folder: &Path, numbers: &[usize]) -> Fleet {
     let mut fleet = Fleet::after(folder, numbers.len());
     fleet.configure.set(|config| config.memberlist.durable = false);
@@ -81,7 +85,7 @@ fn start_with_file(folder: &Path, numbers: &[usize]) -> Fleet {
 
 fn assert_file_applies(folder: &Path) {
     let fleet = start_with_file(folder, &[0]);
-    assert_doubt_and_roster(&fleet);
+    assert_doubt(&fleet);
     let metrics = fleet.cluster.run(async { fleet.cluster.node(0).metrics() });
     let exported_at = metric_value(&metrics, "annulus_values_last_export_timestamp_seconds");
     assert_eq!(exported_at.to_string(), fs::read_to_string(folder.join(EXPORTED_AT)).unwrap().trim());
@@ -90,11 +94,18 @@ fn assert_file_applies(folder: &Path) {
 fn assert_disk_applies(folder: &Path) {
     let mut fleet = Fleet::after(folder, 1);
     fleet.start_with(0, &folder.join(PACKED_VALUES));
-    assert_doubt_and_roster(&fleet);
+    assert_doubt(&fleet);
+    fleet.cluster.advance(2 * MINUTE);
+    assert!(fleet.problem("export_blocked").is_some_and(|problem| problem.contains("annulus kv accept-loss")));
+    assert_roster(&fleet);
+    assert_eq!(fleet.problem("export_blocked"), None);
 }
 
-fn assert_emptied_member_does_not_count(folder: &Path) {
-    let fleet = start_with_file(folder, &[0, 1]);
+/// Only release 0.1.4 has its roster in `doubts.json`.
+fn assert_roster_in_file_applies(fixture: &Path) {
+    assert_roster(&start_with_file(&fixture.join("set-aside"), &[0]));
+
+    let fleet = start_with_file(&fixture.join("emptied"), &[0, 1]);
     fleet.cluster.complete();
     let ended = skip(&fleet);
     assert!(ended.contains("only 1 of the 2 members"), "{ended}");
@@ -110,7 +121,9 @@ fn released_doubts_and_rosters_are_still_reported() {
         assert_ended_doubt_stays_ended(&fixture);
         assert_file_applies(&fixture.join("set-aside"));
         assert_disk_applies(&fixture.join("set-aside"));
-        assert_emptied_member_does_not_count(&fixture.join("emptied"));
+        if fixture.join("emptied").exists() {
+            assert_roster_in_file_applies(&fixture);
+        }
         for folder in fs::read_dir(&fixture).unwrap() {
             assert_encodings_agree(&folder.unwrap().path());
         }

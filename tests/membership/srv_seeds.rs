@@ -3,8 +3,10 @@
 use std::net::SocketAddr;
 
 use annulus::{Config, Node};
+use annulus_testkit::api_request;
 use annulus_testkit::cluster::fleet::{self, Fleet, id, live_members, until};
 use annulus_testkit::servers::dns::DnsServer;
+use reqwest::Method;
 
 const SERVICE: &str = "_gossip._tcp.annulus.test.";
 
@@ -111,4 +113,25 @@ async fn underscores_resolve_and_silent_names_do_not_delay_the_join() {
     assert!(status[1].last_success_ms_ago.is_some(), "{status:?}");
     node.stop().await;
     seeds.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_node_hands_its_values_to_a_replacement_that_dns_has_only_just_listed() {
+    let dns = DnsServer::start().await;
+    dns.set_a("one.annulus.test.", &["127.0.0.1"]);
+    let first_seed = Fleet::start(1, |_, _| {}).await;
+    dns.set_srv(SERVICE, &[("one.annulus.test.", addr(&first_seed.nodes[0]).port())]);
+    let mut config = fleet::config(2);
+    config.memberlist.join_members = vec![format!("dnssrv+{SERVICE}")];
+    config.memberlist.rejoin_interval = std::time::Duration::from_secs(600);
+    let old = Node::builder(config).dns_server(dns.addr()).start().await.unwrap();
+    know_each_other(&[&first_seed.nodes[0], &old]).await;
+    first_seed.nodes[0].leave().await;
+    assert_eq!(api_request(&old, Method::PUT, "/api/v1/kv/annulus/kv/a", r#"{"x":1}"#).await.0, 200);
+
+    let replacement = Fleet::start(1, |_, config| config.node.id = "replacement".into()).await;
+    dns.set_srv(SERVICE, &[("one.annulus.test.", addr(&replacement.nodes[0]).port())]);
+    assert_eq!(old.leave().await.unfinished, [""; 0]);
+    assert!(replacement.nodes[0].store().get("annulus/kv/a").await.unwrap().is_some());
+    replacement.stop().await;
 }

@@ -4,7 +4,9 @@ mod confirming;
 mod devices;
 mod doubts;
 mod files;
+mod leaving;
 mod old_disks;
+mod roster;
 mod starts;
 
 use std::cell::RefCell;

@@ -1,5 +1,6 @@
 //! `annulus kv`: reads and writes the store through a node.
 
+mod accept_loss;
 mod backup_file;
 mod catch_up;
 mod consul_json;
@@ -90,6 +91,13 @@ pub(crate) enum KvCommand {
     /// Exits with 1 and names the cause if catching up has stalled, or if keys may be missing.
     #[command(after_help = "Example:\n  annulus kv catch-up")]
     CatchUp(catch_up::CatchUpArgs),
+    /// Accept the values as they are after a loss, and print what is accepted.
+    ///
+    /// Ends the problems disk_outdated, disk_set_aside and values_lost on all nodes and for good. If too few of the
+    /// disks that last held the values are present (export_blocked), the live members take their place. Changes that
+    /// only the missing disks had are then lost, and exports succeed without them.
+    #[command(after_help = "Example:\n  annulus kv accept-loss")]
+    AcceptLoss,
     /// Write a backup of the application's values to standard output.
     ///
     /// Rings, shard tables and migration records are left out. Exits with 1 and names the cause if the node lacks the
@@ -130,6 +138,7 @@ impl KvCommand {
         let client = target.client()?;
         match self {
             Self::CatchUp(args) => args.run(target, output).await,
+            Self::AcceptLoss => accept_loss::run(&client, output).await,
             Self::Export(args) => args.run(&client).await,
             Self::Import(args) => args.run(&client, output).await,
             Self::Get { key, raw: true } => raw::get(&client, &key, output).await,

@@ -15,13 +15,15 @@ use crate::output::verdict::{headline, notice};
 use crate::output::{Format, cell, escape, stage};
 
 /// The problems that report a doubt about the values.
-const DOUBTS: [ProblemCode; 3] = [ProblemCode::DiskOutdated, ProblemCode::DiskSetAside, ProblemCode::ValuesLost];
+const DOUBTS: [ProblemCode; 4] =
+    [ProblemCode::DiskOutdated, ProblemCode::DiskSetAside, ProblemCode::ExportBlocked, ProblemCode::ValuesLost];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Status {
     #[command(flatten)]
     view: View,
-    /// Exit with 0 if the only problems are doubts about the values: disk_outdated, disk_set_aside and values_lost.
+    /// Exit with 0 if the only problems are doubts about the values: disk_outdated, disk_set_aside, export_blocked and
+    /// values_lost.
     #[arg(long)]
     allow_doubts: bool,
 }

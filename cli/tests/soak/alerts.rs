@@ -272,6 +272,16 @@ impl OnCall {
         self.phase("flipped").await;
         self.watched.wait_until_healthy().await;
 
+        let put = r#"annulus kv put annulus/kv/limits '{"rate": 1}' && annulus kv export"#;
+        self.watched.fleet.run_shell("ingester-1", put, async |asked| panic!("{asked}")).await;
+        let dead = ["ingester-3", "ingester-4", "ingester-5"];
+        dead.iter().for_each(|name| self.watched.fleet.host(name).kill());
+        self.fires("AnnulusExportBlocked", "ingester-1").await;
+        for name in dead {
+            self.watched.run_remedy("AnnulusExportBlocked", name).await;
+        }
+        self.watched.wait_until_healthy().await;
+
         // A separate cluster with the same label merges with the fleet, through a node that has seeds in both.
         let other_seed = format!("['{}:7946'", self.watched.fleet.ip(self.watched.fleet.hosts.len() as u8 + 1));
         for (name, own_seeds) in

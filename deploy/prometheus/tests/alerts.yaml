@@ -162,6 +162,17 @@ tests:
       - { expr: *firing, eval_time: 20m, exp_samples: [{ labels: '{alertname="AnnulusUdpBlocked"}', value: 3 }] }
       - { expr: *firing, eval_time: 40m }
 
+  - name: AnnulusExportBlocked, of a fleet that lacks its disks; not of a partition that heals
+    input_series:
+      - { series: 'up{job="annulus", instance="a"}', values: '1x90' }
+      - { series: 'up{job="annulus", instance="b"}', values: '1x90' }
+      - { series: 'annulus_problems{job="annulus", instance="a", code="export_blocked"}', values: '0x5 1x30 0x30' }
+      - { series: 'annulus_problems{job="annulus", instance="b", code="export_blocked"}', values: '0x17 1x3 0x45' }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m }
+      - { expr: *firing, eval_time: 20m, exp_samples: [{ labels: '{alertname="AnnulusExportBlocked"}', value: 1 }] }
+      - { expr: *firing, eval_time: 40m }
+
   - name: AnnulusProblem, of whatever has no alert of its own
     input_series:
       - { series: 'up{job="annulus", instance="a"}', values: '1x90' }

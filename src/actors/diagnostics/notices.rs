@@ -48,9 +48,9 @@ pub(crate) const DISK_REPLACED: NoticeKind = NoticeKind {
 
 pub(crate) const DISK_UNCHECKED: NoticeKind = NoticeKind {
     code: "disk_unchecked",
-    explanation: "The node serves the values on its disk but does not reach most of its earlier peers, so they may \
-        be old.",
-    remedy: "Start the other nodes.",
+    explanation: "The node serves the values on its disk, but too few of the disks that last held them are present, so \
+        they may be old.",
+    remedy: "Start the other nodes, with their disks. If those are lost, see `export_blocked`.",
 };
 
 pub(crate) const NO_CLUSTER_LABEL: NoticeKind = NoticeKind {

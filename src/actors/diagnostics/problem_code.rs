@@ -234,13 +234,13 @@ problem_codes! {
         explanation: "The node in the subject merged an [outdated disk](durability.md#what-a-starting-node-does), \
             because it may have held the only copy of a change. Removed keys and entries may have returned.",
         remedy: "Check the values and remove them again. Then [end the doubt](durability.md#doubt) with `annulus kv \
-            catch-up --skip`.",
+            accept-loss`.",
     }
     DiskSetAside = "disk_set_aside" {
         explanation: "The file in the subject was damaged or came from another cluster. The node kept it under the \
             name in the message, and started a new one. Values that no other member has are missing.",
         remedy: "Check the values, and [restore](durability.md#files-that-were-set-aside) missing ones. Then run \
-            `annulus kv catch-up --skip`.",
+            `annulus kv accept-loss`.",
     }
     EntryOverwritten = "entry_overwritten" {
         explanation: "Another process with the same `node.id` overwrites this node's ring entry. Lookups alternate \
@@ -253,6 +253,15 @@ problem_codes! {
             have separate rings, values and leases. The node compares its endpoints at startup and every 20 s.",
         remedy: "List the servers of only one cluster, and restart the nodes. If the servers should form one cluster, \
             check their `--initial-cluster`. Values that were written to the other cluster stay there.",
+    }
+    ExportBlocked = "export_blocked" {
+        explanation: "The node cannot make a [complete export](backup.md#exporting) of the values in gossip. For a \
+            minute, it has not reached a live member, or more than half of the disks that last held the values. \
+            Confirmed changes may be missing. If too many members have returned without their disks, the problem \
+            appears at once.",
+        remedy: "Start or reconnect the members that the message names, with their disks. If the disks are gone for \
+            good, restore the missing values, and run `annulus kv accept-loss`.",
+        alert: "AnnulusExportBlocked",
     }
     FleetOnOtherStore = "fleet_on_other_store" {
         explanation: "Other instances have been writing heartbeats to this node's secondary store for a whole \
@@ -535,7 +544,9 @@ problem_codes! {
     }
     SeedUnreachable = "seed_unreachable" {
         explanation: "A seed, or one of the addresses that its name resolves to, is not a cluster member and does not \
-            respond. The node retries it every `rejoin_interval`, or more often while it knows no other member.",
+            respond. The node retries it every `rejoin_interval`, or more often while it knows no other member. A \
+            seed that has left in order is reported only if no seed has worked for two minutes. If a name has IPv4 and \
+            IPv6 addresses, only those of the node's own IP version are reported.",
         remedy: "Fix the error in the message. Replace retired seeds in `memberlist.join_members`, because a split \
             cluster needs live seeds to heal.",
     }
@@ -696,7 +707,7 @@ problem_codes! {
             with a `node.data_dir` detects this.",
         remedy: "Start or reconnect any node that still has all the values; the problem then clears. Otherwise \
             restore them with `annulus kv import`, and [end the doubt](durability.md#doubt) with `annulus kv \
-            catch-up --skip`.",
+            accept-loss`.",
     }
     ZoneWithoutBridge = "zone_without_bridge" {
         explanation: "The zone has had no live [bridge](maintenance.md#reducing-traffic-between-zones) for ten \

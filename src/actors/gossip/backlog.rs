@@ -29,9 +29,9 @@ pub(super) enum Job {
     /// The unmerged remainder of a peer's state, or of a page. The number of pages is limited elsewhere.
     State { state: IncomingState, _permit: Option<BytePermit> },
     /// A peer's transfer request. The job before it merges its pairs.
-    Request { request: Request, answer: oneshot::Sender<Option<Envelope<Response>>> },
+    Request { request: Box<Request>, answer: oneshot::Sender<Option<Envelope<Response>>> },
     /// The outcome of a local transfer request. The job before it merges its pairs.
-    Response { id: u64, result: Result<Envelope<Response>, String> },
+    Response { id: u64, result: Box<Result<Envelope<Response>, String>> },
     /// A request for the local state, to be encoded in at most `room` bytes. `ours` is whether the peer is an Annulus
     /// node, and `pages` whether it fetches values in pages. `encoded` is the last key encoded so far.
     LocalState { room: usize, ours: bool, pages: bool, encoded: Option<Arc<str>>, answer: oneshot::Sender<Bytes> },
@@ -107,7 +107,7 @@ impl Backlog {
                 None
             }
             Job::Response { id, result } => {
-                transfers.completed(now, store, id, result);
+                transfers.completed(now, store, id, *result);
                 None
             }
             Job::LocalState { room, ours, pages, encoded, answer } => {

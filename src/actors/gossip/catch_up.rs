@@ -137,6 +137,14 @@ impl CatchUp {
         self.published.borrow().scopes.values().cloned().collect()
     }
 
+    /// Returns a test for the keys whose broadcasts a leaving node need not send.
+    pub(crate) fn shared_keys(&self) -> impl Fn(&str) -> bool + Send + use<> {
+        let mut scopes = self.published.borrow().scopes.clone();
+        scopes.retain(|_, status| status.is_shared);
+        let codecs = self.codecs.clone();
+        move |key| Scope::of_key(&codecs, key).is_some_and(|scope| scopes.contains_key(&scope))
+    }
+
     /// Returns the scopes that are being served.
     pub(crate) fn caught_up(&self) -> Vec<Scope> {
         let published = self.published.borrow();

@@ -125,7 +125,10 @@ impl GossipClient {
     ) -> Result<T, StoreError> {
         self.joined().await?;
         self.caught_up(Keys::One(key)).await?;
-        let Written { outcome, sending, expires } = self.shared.write(operation);
+        let Written { outcome, sending, expires } = self.shared.write(|store, now| {
+            self.shared.check_takes_changes(key)?;
+            operation(store, now)
+        });
         if expires {
             self.actor.do_send(RearmTimer);
         }

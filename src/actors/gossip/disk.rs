@@ -84,10 +84,8 @@ impl GossipShared {
     pub(crate) fn disk_notices(&self) -> Vec<Notice> {
         let Some(path) = self.disk.get().map(|link| link.path.display()) else { return Vec::new() };
         let status = self.disk_status.lock();
-        let unchecked = status.is_unchecked.then(|| {
-            notices::DISK_UNCHECKED.with(format!(
-                "This node serves the values in {path} but does not reach most of its earlier peers. They may be old."
-            ))
+        let unchecked = status.unchecked.as_ref().map(|reason| {
+            notices::DISK_UNCHECKED.with(format!("The values that this node serves from {path} may be old: {reason}."))
         });
         let replaced = status.replaced.iter().map(|text| notices::DISK_REPLACED.with(format!("In {path}, {text}.")));
         replaced.chain(unchecked).collect()
@@ -106,6 +104,8 @@ impl GossipShared {
         for problem in earlier.doubts.keys().chain(status.doubts.keys()) {
             set(doubt_code(problem), problem.subject(), status.doubts.get(problem).cloned());
         }
+        let blocked = status.export_blocked.as_ref().map(|reason| format!("exports fail, because {reason}"));
+        set(ProblemCode::ExportBlocked, "", blocked);
 
         let Some(link) = self.disk.get() else { return };
         let path = link.path.display().to_string();

@@ -18,13 +18,13 @@ const RETURNED_LATE_TTL: Duration = Duration::from_secs(3600);
 /// Summarizes the announcements of the members, one of which is this node, `own`.
 pub(super) fn fleet(members: &[Arc<Member>], own: &NodeName) -> Fleet {
     let mut fleet = Fleet::default();
+    fleet.lacks_gossip_primary = true;
     for member in members {
         let is_own = member.name == *own;
         let trailer = Trailer::of(&member.announced);
         let disk = trailer.as_ref().and_then(|trailer| trailer.durable);
-        let checksum = disk.unwrap_or_else(|| Durable::new(member.name.as_str())).node;
         if member.state == MemberState::Left {
-            fleet.former_holders.insert(checksum);
+            fleet.former_holders.insert(disk.unwrap_or_else(|| Durable::new(member.name.as_str())).node);
             fleet.left.insert(member.name.clone());
         }
         if !member.is_live() && !is_own {
@@ -35,12 +35,14 @@ pub(super) fn fleet(members: &[Arc<Member>], own: &NodeName) -> Fleet {
             fleet.has_foreign = true;
             fleet.lacks_window |= is_own;
             fleet.lacks_keyless |= is_own;
+            fleet.is_bystander |= is_own;
             continue;
         };
         fleet.lacks_keyless |= !trailer.keyless_tombstones;
         fleet.is_observer |= is_own && trailer.observer;
+        fleet.is_bystander |= is_own && (trailer.observer || !trailer.pages);
         if trailer.own_types && !trailer.observer {
-            fleet.holders.insert(checksum);
+            fleet.lacks_gossip_primary &= trailer.removals.is_some_and(|window| window.central_primary);
             fleet.durable_holders.extend(disk.map(|disk| disk.node));
         }
         // An observer neither writes nor compares digests, so its version and its stores do not matter.

@@ -6,9 +6,10 @@ use std::sync::{Arc, OnceLock};
 
 use actix::Recipient;
 use annulus_core::clock::Now;
+use annulus_core::kv::codec::Scope;
 use annulus_core::kv::gossip::durability::DiskStatus;
 use annulus_core::kv::gossip::{Contents, GossipConfig, GossipStore, MergingPeers, Output};
-use annulus_core::kv::{CasOutcome, Codecs, StoreError, Value};
+use annulus_core::kv::{CasOutcome, Codecs, StoreError, StoreKind, Value};
 use annulus_core::wire::compact::Outbound;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -66,6 +67,8 @@ pub(crate) struct GossipShared {
     pub(crate) cas: CasCounts,
     /// Whether a local write failed because it could not be sent to any peer.
     pub(super) unsent: AtomicBool,
+    /// Whether the node is handing over its values.
+    is_leaving: AtomicBool,
 }
 
 impl GossipShared {
@@ -102,6 +105,7 @@ impl GossipShared {
             news: Arc::new(UpdateSources::new(node)),
             cas: CasCounts::default(),
             unsent: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
         }
     }
 
@@ -121,6 +125,20 @@ impl GossipShared {
     /// Rebuilds the store from its contents after an actor crash, which may have interrupted an operation.
     pub(super) fn resume(&self) {
         *self.store() = GossipStore::resume(self.config.clone(), self.codecs.clone(), self.contents.clone());
+    }
+
+    /// Makes all later changes of the application's values fail. Call this before the hand-over locks the store.
+    pub(super) fn refuse_changes(&self) {
+        self.is_leaving.store(true, Ordering::Relaxed);
+    }
+
+    /// Fails if the hand-over would miss a change of `key`. Call this with the store's lock.
+    pub(super) fn check_takes_changes(&self, key: &str) -> Result<(), StoreError> {
+        if self.is_leaving.load(Ordering::Relaxed) && Scope::of_key(&self.codecs, key).is_some() {
+            let reason = "this node is shutting down, and has changed nothing. Repeat the request on another node";
+            return Err(StoreError::unavailable(StoreKind::Memberlist, reason));
+        }
+        Ok(())
     }
 
     /// Runs a write operation and publishes its changes.

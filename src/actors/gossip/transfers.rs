@@ -1,19 +1,26 @@
 //! The part of the gossip actor that drives the core's value transfers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
-use annulus_core::kv::gossip::transfer::{Envelope, Response};
+use annulus_core::kv::gossip::transfer::{Envelope, Response, Reviewed};
 use annulus_core::kv::gossip::{GossipStore, Peer};
 use annulus_core::swim::{Member, Trailer};
 use annulus_core::wire::{MemberState, NodeName};
+use tokio::sync::oneshot;
 
 use super::Gossip;
 use super::backlog::Job;
 use crate::actors::membership::shared::JoinState;
-use crate::actors::protocol::{SkipCatchUp, TransferOrder, TransferRequest};
+use crate::actors::protocol::{ReviewRosters, SkipCatchUp, TransferOrder, TransferRequest};
 use crate::actors::supervision::ask::{Deferred, deferred};
 use crate::actors::transport::transfer;
+
+type Answer = oneshot::Sender<Option<Envelope<Response>>>;
+
+/// How long a response to a leaving member waits for this node's disk.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Gossip {
     /// Starts catching up after the first join attempt. The order goes through the mailbox, behind the join's state.
@@ -28,6 +35,19 @@ impl Gossip {
         ctx.spawn(wait.into_actor(self));
     }
 
+    /// Returns a sender that passes a response on to `answer` once this node has written its disk.
+    fn after_saving(&self, answer: Answer, ctx: &mut Context<Self>) -> Answer {
+        let (sender, receiver): (Answer, _) = oneshot::channel();
+        let shared = self.shared.clone();
+        let save = async move {
+            let Ok(Some(mut response)) = receiver.await else { return };
+            response.header.is_saved = shared.sync_disk(SAVE_TIMEOUT).await.is_ok();
+            let _ = answer.send(Some(response));
+        };
+        ctx.spawn(save.into_actor(self));
+        sender
+    }
+
     pub(super) fn send_requests(&mut self, ctx: &mut Context<Self>) {
         while let Some(request) = self.transfers.poll_request() {
             let id = request.id;
@@ -36,7 +56,8 @@ impl Gossip {
             ctx.spawn(response.into_actor(self).map(move |result, this, ctx| {
                 let pairs = result.as_ref().map(|response| response.pairs.clone()).unwrap_or_default();
                 let state = GossipStore::begin_page(pairs);
-                this.backlog.extend([Job::State { state, _permit: None }, Job::Response { id, result }]);
+                this.backlog
+                    .extend([Job::State { state, _permit: None }, Job::Response { id, result: Box::new(result) }]);
                 this.work(ctx);
             }));
         }
@@ -69,8 +90,10 @@ impl Handler<TransferRequest> for Gossip {
             return Deferred::ready(None);
         }
         let (answer, deferred) = deferred();
+        let answer = if request.header.must_save { self.after_saving(answer, ctx) } else { answer };
         let state = GossipStore::begin_page(request.pairs);
-        self.backlog.extend([Job::State { state, _permit: None }, Job::Request { request: request.header, answer }]);
+        self.backlog
+            .extend([Job::State { state, _permit: None }, Job::Request { request: Box::new(request.header), answer }]);
         self.work(ctx);
         deferred
     }
@@ -83,7 +106,10 @@ impl Handler<TransferOrder> for Gossip {
         let now = self.shared.now();
         match order {
             TransferOrder::Begin => self.transfers.joined(now),
-            TransferOrder::Leave => self.transfers.leave(now, &self.shared.store()),
+            TransferOrder::Leave => {
+                self.shared.refuse_changes();
+                self.transfers.leave(now, &self.shared.store());
+            }
             #[cfg(feature = "http")]
             TransferOrder::Imported => self.transfers.imported(now, &self.shared.store()),
             TransferOrder::FetchByName(keys) => self.transfers.fetch_by_name(now, &self.shared.store(), keys),
@@ -94,11 +120,22 @@ impl Handler<TransferOrder> for Gossip {
 }
 
 impl Handler<SkipCatchUp> for Gossip {
-    type Result = Vec<String>;
+    type Result = Option<Vec<String>>;
 
     fn handle(&mut self, _: SkipCatchUp, ctx: &mut Self::Context) -> Self::Result {
         let ended = self.transfers.skip(self.shared.now(), &self.shared.store());
         self.work(ctx);
         ended
+    }
+}
+
+impl Handler<ReviewRosters> for Gossip {
+    type Result = Deferred<Reviewed>;
+
+    fn handle(&mut self, ReviewRosters(purpose): ReviewRosters, ctx: &mut Self::Context) -> Self::Result {
+        let (id, result) = self.reviews.register();
+        self.transfers.order_review(id, purpose);
+        self.work(ctx);
+        result
     }
 }

@@ -9,8 +9,8 @@ use super::{INBOUND, Membership};
 use crate::actors::membership::keys::{KeyChangeError, LabelCheck};
 use crate::actors::membership::metadata::MetaError;
 use crate::actors::protocol::{
-    BroadcastError, BroadcastUpdates, ChangeKeys, CheckLabel, GossipNow, JoinOutcome, JoinSeeds, LeaveCluster,
-    Reconnect, SendCompact, SetMeta, SetSeeds, StreamRequest,
+    BroadcastError, BroadcastUpdates, ChangeKeys, CheckLabel, DropTransferred, GossipNow, JoinOutcome, JoinSeeds,
+    LeaveCluster, Reconnect, SendCompact, SetMeta, SetSeeds, StreamRequest,
 };
 use crate::actors::supervision::ask::{Deferred, deferred};
 
@@ -126,6 +126,14 @@ impl Handler<GossipNow> for Membership {
     fn handle(&mut self, _: GossipNow, ctx: &mut Context<Self>) -> usize {
         self.input(Input::GossipNow, ctx);
         self.swim.queued_own_broadcasts()
+    }
+}
+
+impl Handler<DropTransferred> for Membership {
+    type Result = ();
+
+    fn handle(&mut self, DropTransferred(is_transferred): DropTransferred, _: &mut Context<Self>) {
+        self.swim.drop_transferred(is_transferred);
     }
 }
 

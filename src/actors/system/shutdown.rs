@@ -6,22 +6,15 @@ use actix::Addr;
 use futures_util::future::OptionFuture;
 
 use super::{LeaveReport, System};
-use crate::actors::gossip::transfers::peers;
 use crate::actors::membership::Membership;
 use crate::actors::membership::shared::JoinState;
-use crate::actors::protocol::{Drain, GossipNow, LeaveCluster, Reconnect, Shutdown, TransferOrder};
+use crate::actors::protocol::{Drain, GossipNow, LeaveCluster, Shutdown};
 use crate::actors::supervision::ask::ask;
 use crate::config::StoreKind;
 
 /// Interval between gossip rounds while leaving. It is not zero, because packets sent at the same instant tend to be
 /// lost together.
 const LEAVE_GOSSIP_INTERVAL: Duration = Duration::from_millis(25);
-
-/// How long a node that leaves with the only copy of its values waits for a seed or a lost peer to respond.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Maximum number of times that it contacts them, as long as one responds.
-const RECONNECT_ATTEMPTS: u32 = 3;
 
 impl System {
     /// Runs all shutdown steps and reports those that did not finish.
@@ -127,7 +120,7 @@ impl System {
         let sent = self.packets_sent();
         let updates = tokio::time::timeout(limit, self.updates_sent(membership));
         let held = tokio::time::timeout(limit, OptionFuture::from(self.held_values.as_ref().map(|held| held.check())));
-        let (updates, _, mut unfinished) = tokio::join!(updates, held, self.hand_over_values(membership, limit));
+        let (updates, _, mut unfinished) = tokio::join!(updates, held, self.hand_over_values(limit));
         if updates.is_err() {
             unfinished.push("gossip: updates were still waiting to be sent".to_owned());
         }
@@ -151,34 +144,6 @@ impl System {
         }
         unfinished.extend(self.unsent_leave_error(sent));
         unfinished
-    }
-
-    /// Waits until a remaining member has this node's values. Returns a description of each prefix at risk.
-    async fn hand_over_values(&self, membership: &Addr<Membership>, limit: Duration) -> Vec<String> {
-        let Some(catch_up) = self.primary_catch_up() else { return Vec::new() };
-        let handed_over = async {
-            let _ = tokio::time::timeout(RECONNECT_TIMEOUT.min(limit / 2), self.find_successor(membership)).await;
-            self.order_transfer(TransferOrder::Leave).await;
-            catch_up.handed_over().await;
-        };
-        let _ = tokio::time::timeout(limit, handed_over).await;
-        catch_up.scopes().into_iter().filter_map(|scope| Some(format!("gossip: {}", scope.delays_leave?))).collect()
-    }
-
-    /// Tries the seeds and the lost peers, if this node has the only copy of its values.
-    async fn find_successor(&self, membership: &Addr<Membership>) {
-        // A member that has restarted counts as gone until it refutes that, which the first contact prompts it to do.
-        for _ in 0..RECONNECT_ATTEMPTS {
-            if !self.has_only_copy() || !membership.send(Reconnect).await.is_ok_and(|outcome| outcome.joined > 0) {
-                return;
-            }
-        }
-    }
-
-    /// Returns `true` if this node has values, and knows no live member that could hold them too.
-    fn has_only_copy(&self) -> bool {
-        let has_values = self.gossip_store().is_some_and(|gossip| gossip.contents.has_values());
-        has_values && peers(&self.members.load().list, &self.gossip_name().into()).is_empty()
     }
 
     /// Returns an error text if the leave message could not be sent: there are live peers, but the transport has sent

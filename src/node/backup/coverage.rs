@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use annulus_core::kv::Codec as _;
 use annulus_core::kv::beacons::BEACONS_KEY;
+use annulus_core::kv::codec::Scope;
 use annulus_core::kv::gossip::Peer;
-use annulus_core::kv::gossip::transfer::Coverage;
+use annulus_core::kv::gossip::transfer::{Coverage, Purpose};
 use annulus_core::migration::TableKey;
 use annulus_core::ring::RingCodec;
 use annulus_core::ring::partition::{PARTITION_RING_CODEC_ID, PartitionRingCodec};
@@ -25,6 +26,11 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
 /// The time in which members find a seed again after its restart.
 const PEER_WAIT: Duration = Duration::from_secs(3);
 
+/// How long a failed check of the members is repeated. It covers the time until a node hears of a leave.
+const RETRY_FOR: Duration = Duration::from_secs(2);
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Maximum concurrent requests to members. An older member responds with up to 20 MiB.
 const CONCURRENT_REQUESTS: usize = 4;
 
@@ -35,13 +41,22 @@ impl Stores {
         gossip.catch_up.check_complete(prefix, CATCH_UP_WAIT).await.map_err(BackupFailure::Unavailable)
     }
 
-    /// Fails if the cluster may have values under `prefix` that this node cannot read.
+    /// Fails if the cluster may have values under `prefix` that this node lacks or cannot read. In gossip, first
+    /// fetches the members' changes.
     pub(super) async fn check_coverage(&self, prefix: &str) -> Result<(), BackupFailure> {
-        match self.node.system.gossip.as_ref().filter(|_| self.is_gossip()) {
-            Some(gossip) => self.check_members(&gossip.shared, prefix).await?,
-            None => self.check_listing(prefix).await?,
+        let Some(gossip) = self.node.system.gossip.as_ref().filter(|_| self.is_gossip()) else {
+            self.check_listing(prefix).await?;
+            return self.check_doubts();
+        };
+        let end = tokio::time::Instant::now() + RETRY_FOR;
+        loop {
+            let result = self.check_members(&gossip.shared, prefix).await;
+            self.check_doubts()?;
+            if !matches!(result, Err(BackupFailure::Unavailable(_))) || tokio::time::Instant::now() >= end {
+                return result;
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        self.check_doubts()
     }
 
     /// Fails while the values are in doubt. A scheduled export must not replace the last good backup after a loss.
@@ -52,14 +67,8 @@ impl Stores {
         if let Some((problem, text)) = contents.doubt_problems().first_key_value() {
             return Err(unchecked(&format!("the cluster has the problem {}: {text}", doubt_code(problem))));
         }
-        if let Some(prefix) = unfound {
-            return Err(unchecked(&format!("it has not found the values under {prefix:?} since its restart")));
-        }
-        let Some(minority) = contents.minority().filter(|_| self.is_gossip()) else { return Ok(()) };
-        Err(unchecked(&format!(
-            "{minority}. Start or reconnect the others, with their disks. If they are gone for good, run \
-             `annulus kv catch-up --skip`"
-        )))
+        let Some(prefix) = unfound else { return Ok(()) };
+        Err(unchecked(&format!("it has not found the values under {prefix:?} since its restart")))
     }
 
     /// Gives the peers of a seed that has just restarted the time to find it.
@@ -71,14 +80,25 @@ impl Stores {
 
     async fn check_members(&self, membership: &MembershipShared, prefix: &str) -> Result<(), BackupFailure> {
         let Some(contents) = self.node.system.contents() else { return Ok(()) };
-        // A node whose only seed is itself is alone too, but is the whole cluster.
+        let reviewed = self.node.system.review_rosters(Purpose::Export).await.unwrap_or_default();
+        // A seed resumes catching up when it meets its peers again.
+        self.check_caught_up(prefix).await?;
+        if !Scope::of_prefix(&self.node.system.codecs, prefix).iter().all(|scope| reviewed.scopes.contains(scope)) {
+            return Err(unchecked("it has only just caught up"));
+        }
         let problems = self.node.problems();
         let has = |code: ProblemCode| problems.iter().any(|problem| problem.code == code.as_str());
-        if has(ProblemCode::Alone) && (has(ProblemCode::SeedUnreachable) || has(ProblemCode::SeedUnresolved)) {
-            return Err(unchecked("it has reached none of its seeds"));
-        }
         if has(ProblemCode::GossipStoreFull) {
             return Err(unchecked("it has the problem gossip_store_full"));
+        }
+        if let Some(refusal) = &reviewed.refusal {
+            return Err(unchecked(refusal));
+        }
+
+        // A node is the whole cluster if its only seed is itself, or if its peers have left.
+        let lacks_seeds = has(ProblemCode::SeedUnreachable) || has(ProblemCode::SeedUnresolved);
+        if has(ProblemCode::Alone) && lacks_seeds && !reviewed.has_met {
+            return Err(unchecked("it has reached none of its seeds"));
         }
 
         let coverage = &Coverage::new(&self.node.system.codecs, prefix);
@@ -95,7 +115,7 @@ impl Stores {
             }
         };
         let peers = peers(&self.node.members().list, &membership.local.name).to_vec();
-        if peers.is_empty() && membership.has_seeds() && !contents.has_values() {
+        if peers.is_empty() && membership.has_seeds() && !contents.has_values() && !reviewed.has_met {
             return Err(unchecked("it has no values, and has met no other member"));
         }
         stream::iter(peers).map(Ok).try_for_each_concurrent(CONCURRENT_REQUESTS, check).await

@@ -65,8 +65,6 @@ impl Stores {
         if !partial {
             self.await_peers().await;
             self.check_coverage(&prefix).await?;
-            // A seed resumes catching up when it meets its peers again.
-            self.check_caught_up(&prefix).await?;
         }
 
         // The store's access rules may permit listing only the registered prefixes.

@@ -1,5 +1,7 @@
 //! An operator's ways to end a catch-up that has stalled.
 
+use annulus_core::kv::gossip::transfer::Purpose;
+
 use crate::actors::protocol::{SkipCatchUp, TransferOrder};
 use crate::actors::supervision::ask::ask;
 use crate::node::Node;
@@ -11,7 +13,8 @@ impl Node {
     /// **Keys that have not arrived then read as absent**, and are lost once the members that have them stop.
     ///
     /// A node that is not waiting ends the doubts that it knows of, on all members and for good, and logs each one.
-    /// They are the problems `disk_outdated`, `disk_set_aside` and `values_lost`.
+    /// They are the problems `disk_outdated`, `disk_set_aside` and `values_lost`. It also accepts the live members as
+    /// the whole fleet, which ends `export_blocked`. This is what `annulus kv accept-loss` does.
     pub async fn skip_catch_up(&self) {
         self.skip_and_list_doubts().await;
     }
@@ -19,7 +22,8 @@ impl Node {
     /// Like [`Node::skip_catch_up`]. Returns the descriptions of the doubts that have ended.
     pub(crate) async fn skip_and_list_doubts(&self) -> Vec<String> {
         let Some(gossip) = &self.system.gossip else { return Vec::new() };
-        let ended = ask(gossip.actor.clone(), u32::MAX, || SkipCatchUp).await.unwrap_or_default();
+        let Ok(Some(mut ended)) = ask(gossip.actor.clone(), u32::MAX, || SkipCatchUp).await else { return Vec::new() };
+        ended.extend(self.system.review_rosters(Purpose::AcceptLoss).await.unwrap_or_default().accepted);
         for doubt in &ended {
             tracing::info!(?doubt, "an operator ended a doubt about the values");
         }

@@ -16,7 +16,6 @@ pub(super) fn record(fixture: &Path) {
     outdated_disk(fixture);
     rejected_row(fixture);
     full_disk(fixture);
-    emptied_member(fixture);
 }
 
 fn save(fleet: &Fleet, folder: &Path) {
@@ -85,13 +84,4 @@ fn full_disk(fixture: &Path) {
     device.set_full(false);
     fleet.start(&[0]);
     save(&fleet, &fixture.join("unsaved"));
-}
-
-fn emptied_member(fixture: &Path) {
-    let mut fleet = Fleet::for_recording(2).filled();
-    fleet.kill(&[0, 1]);
-    fs::remove_dir_all(fleet.data_dir(1)).unwrap();
-    fleet.cluster.advance(MINUTE);
-    fleet.start(&[0, 1]);
-    save(&fleet, &fixture.join("emptied"));
 }

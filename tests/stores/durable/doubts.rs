@@ -8,22 +8,22 @@ use reqwest::Method;
 use super::*;
 
 impl Fleet {
-    fn export(&self, node: usize) -> Result<String, String> {
+    pub(super) fn export(&self, node: usize) -> Result<String, String> {
         let (status, body) = self.run(page(self.node(node), "/api/v1/export"));
         if status == 200 && body.contains("sha256") { Ok(body) } else { Err(body) }
     }
 
-    fn skip(&self, node: usize) -> String {
+    pub(super) fn skip(&self, node: usize) -> String {
         let (_, body) = self.run(api_request(self.node(node), Method::DELETE, "/api/v1/catch-up", ""));
         self.advance(SECOND);
         body
     }
 
-    fn wipe(&self, node: usize) {
+    pub(super) fn wipe(&self, node: usize) {
         fs::remove_dir_all(self.file(node).parent().unwrap()).unwrap();
     }
 
-    fn deploy(&mut self, nodes: &[usize]) {
+    pub(super) fn deploy(&mut self, nodes: &[usize]) {
         for node in nodes {
             self.cluster.leave(*node);
             self.start(&[*node]);
@@ -228,7 +228,7 @@ mod slow {
         fleet.cluster.restart(0);
         fleet.cluster.add();
         fleet.start(&[1]);
-        assert!(fleet.export(0).unwrap_err().contains("only 1 of the 2 members"));
+        assert!(fleet.export(0).unwrap_err().contains("missing: node-2"));
         fleet.start(&[2]);
         fleet.assert_no_doubt();
     }
@@ -266,8 +266,6 @@ mod slow {
         let mut fleet = Fleet::new(3);
         fleet.fill();
         fleet.kill(ALL);
-        // A node that dies early has not saved this file yet.
-        fs::remove_file(fleet.file(0).with_file_name("doubts.json")).unwrap();
         fleet.start(&[0]);
         let new = [fleet.cluster.add(), fleet.cluster.add()];
         fleet.advance(2 * MINUTE);

@@ -10,7 +10,7 @@ use crate::client::{ApiResponse, NodeArgs};
 use crate::output::log::print_stderr;
 use crate::output::{Format, escape};
 
-const PATH: &str = "/api/v1/catch-up";
+pub(super) const PATH: &str = "/api/v1/catch-up";
 
 /// Number of keys in one request. Keys of the maximum length then fit in the limit on a request's body.
 const KEYS_PER_REQUEST: usize = 4096;
@@ -24,8 +24,7 @@ pub(crate) struct CatchUpArgs {
     #[arg(long, value_name = "URL", value_parser = crate::address::url)]
     from: Option<String>,
     /// Stop waiting, and accept the node's keys as complete. Missing keys then read as absent, and are lost once the
-    /// members that have them stop. On a node that is not waiting, end the cluster's known doubts about its values,
-    /// and print them.
+    /// members that have them stop. On a node that is not waiting, do the same as `annulus kv accept-loss`.
     #[arg(long, conflicts_with = "from")]
     skip: bool,
 }
@@ -35,8 +34,7 @@ impl CatchUpArgs {
         let client = target.client()?;
         if self.skip {
             let status: ApiResponse<CatchUp> = client.request(Method::DELETE, PATH, None).await?;
-            let ended: String = status.ended.iter().map(|doubt| format!("accepted: {}\n", escape(doubt))).collect();
-            return output.print(&status, || ended + "the node serves the keys that it has");
+            return output.print(&status, || accepted(&status) + "the node serves the keys that it has");
         }
         if let Some(from) = &self.from {
             let listed = target.client_for(from)?.get::<StoreKeys>("/api/v1/kv").await.context("--from")?;
@@ -62,4 +60,9 @@ impl CatchUpArgs {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Returns a line for each loss that a request has accepted.
+pub(super) fn accepted(status: &CatchUp) -> String {
+    status.ended.iter().map(|doubt| format!("accepted: {}\n", escape(doubt))).collect()
 }

@@ -14,6 +14,7 @@ pub(super) mod lineage;
 mod model;
 pub(super) mod record;
 pub(super) mod report;
+pub(super) mod roster;
 pub(super) mod rows;
 pub(super) mod saved;
 pub(super) mod status;
@@ -67,8 +68,6 @@ pub struct Disk {
     last_id: u64,
     /// The records on the disk, once it is open.
     pub(super) records: Option<BTreeMap<Scope, Record>>,
-    /// Whether the disk had any when it was opened.
-    pub(super) had_records: bool,
     pub(super) running: Option<Running>,
     pub(super) waiters: Vec<Waiter>,
     /// When to look for changes, or to retry.
@@ -116,7 +115,6 @@ impl Disk {
             node,
             last_id: seed,
             records: None,
-            had_records: false,
             running: None,
             waiters: Vec::new(),
             next_check: now.mono,
@@ -162,6 +160,14 @@ impl Disk {
 
     pub(super) fn next_deadline(&self) -> Instant {
         if self.failure.is_some() { self.next_check.min(self.next_trace) } else { self.next_check }
+    }
+
+    /// Makes the next write due, even if no key has changed. A failed disk keeps its backoff.
+    pub(super) fn write_soon(&mut self, now: Now) {
+        if self.failure.is_none() {
+            self.next_check = now.mono;
+            self.next_idle_write = now.mono;
+        }
     }
 
     pub(super) fn succeeded(&mut self) {

@@ -8,13 +8,13 @@ pub(super) mod journal;
 mod key_table;
 pub(super) mod keyless;
 pub(super) mod ledger;
+pub(super) mod legacy_roster;
 pub(super) mod liveness;
 mod occupancy;
 mod packed;
 pub(super) mod peers;
 mod purged_deletes;
 pub(super) mod retained;
-pub(super) mod roster;
 pub(super) mod slot;
 pub(super) mod stored;
 pub(super) mod tombstone_counts;
@@ -190,6 +190,8 @@ pub(crate) struct State {
     pub(crate) fleet: FleetView,
     /// An entry ends when its key is purged.
     pub(crate) fates: BTreeMap<Arc<str>, Fate>,
+    /// How often a delete has discarded later changes, which their writers then repeat.
+    pub(crate) crossings: u64,
     pub(crate) doubts: Doubts,
     /// Set if the node has a disk.
     pub(crate) journal: Option<Journal>,

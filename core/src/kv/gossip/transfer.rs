@@ -1,12 +1,13 @@
 //! Transfers application values in pages, over streams that this node opens. A push/pull holds at most 20 MiB.
 //!
-//! Transfers serve three purposes, separately for each registered [`Scope`]:
+//! Transfers serve four purposes, separately for each registered [`Scope`]:
 //!
 //! - **Catching up.** A node requests summaries until it finds a *source*, a member that has the scope's type and has
 //!   caught up itself. It pulls that member's keys in order, and resumes with another source after a failure. If there
 //!   is no source, it merges the copies of all members, including those of older releases.
 //! - **Repair.** If comparisons by packet fail, the node exchanges the keys that differ with one member.
 //! - **Leaving.** A node delays its leave until a remaining member has its keys.
+//! - **Rounds.** A node exchanges the keys that differ with every member, before an export and to change the roster.
 //!
 //! A page request lists the digests that the sender has in a range of keys, so the responder keeps no state and sends
 //! only the keys that differ.
@@ -14,6 +15,7 @@
 //! [`Transfers`] is a state machine without I/O. After any of its inputs, and at its deadline, call
 //! [`Transfers::step`] and send the requests from [`Transfers::poll_request`].
 
+mod conclusion;
 mod coverage;
 mod disk;
 mod doubts;
@@ -24,10 +26,12 @@ mod older;
 mod pages;
 mod pass;
 mod replica;
-mod roster;
+mod review;
+mod round;
 mod status;
+mod visit;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -39,10 +43,11 @@ pub use self::message::{Coverage, Envelope, Request, Response, TransferError, is
 use self::message::{MAX_SCOPES, Page, Standing, Summary};
 use self::older::OlderFetch;
 use self::replica::{Replica, View};
-use self::roster::RosterTimers;
+use self::review::Review;
+pub use self::review::{Purpose, Reviewed};
 pub use self::status::ScopeStatus;
 use super::durability::Disk;
-use super::state::peers::Peer;
+use super::state::peers::{Peer, node_checksum};
 use super::{GossipStore, Output};
 use crate::clock::Now;
 use crate::cold::CollectMap as _;
@@ -106,12 +111,14 @@ pub struct Transfers {
     /// The store's count of registrations, and its peers, at the last step.
     registered: u64,
     peers: Arc<[Peer]>,
+    /// The checksums of the node ids of those peers and of this node.
+    live: BTreeSet<u32>,
     replicas: BTreeMap<Scope, Replica>,
     questions: BTreeMap<u64, Question>,
     older: Option<OlderFetch>,
     disk: Option<Disk>,
     doubts: DoubtExchange,
-    roster: RosterTimers,
+    review: Review,
     failures: Failures,
     requests: Requests,
     has_input: bool,
@@ -132,12 +139,13 @@ impl Transfers {
             leaving: false,
             registered: 0,
             peers: Arc::default(),
+            live: BTreeSet::new(),
             replicas: BTreeMap::new(),
             questions: BTreeMap::new(),
             older: None,
             disk: None,
             doubts: DoubtExchange::default(),
-            roster: RosterTimers::default(),
+            review: Review::default(),
             failures: Failures::default(),
             requests: Requests::default(),
             has_input: true,
@@ -161,6 +169,7 @@ impl Transfers {
     pub fn restart(&mut self) {
         self.has_input = true;
         self.questions.clear();
+        self.review.restart();
         self.older.take_if(|fetch| fetch.request.is_some());
         for replica in self.replicas.values_mut() {
             replica.interrupt_pass();
@@ -181,17 +190,18 @@ impl Transfers {
         }
         self.failures = Failures::default();
         self.questions.clear();
+        self.review.interrupt();
         self.replicas.values_mut().for_each(|replica| replica.leave(now.mono, store));
     }
 
     /// Ends catching up, and accepts the local keys as complete. A node that was not waiting ends the known doubts
-    /// instead, and returns their descriptions.
-    pub fn skip(&mut self, now: Now, store: &GossipStore) -> Vec<String> {
+    /// instead, and returns their descriptions. One that was waiting returns `None`.
+    pub fn skip(&mut self, now: Now, store: &GossipStore) -> Option<Vec<String>> {
         self.has_input = true;
         let was_waiting = self.replicas.values().any(|replica| replica.standing == Standing::CatchingUp);
         self.replicas.values_mut().for_each(|replica| replica.skip(store));
         self.disk.iter_mut().for_each(Disk::acknowledge);
-        if was_waiting { Vec::new() } else { self.accept_doubts(now, store) }
+        (!was_waiting).then(|| self.accept_doubts(now, store))
     }
 
     /// Requests these keys by name from the older member that this node is catching up from, if there is one.
@@ -226,6 +236,7 @@ impl Transfers {
         if let Some(delivered) = &request.delivered {
             self.delivered(store, delivered);
         }
+        let receipts = request.deliveries.iter().take(MAX_SCOPES).map(|one| self.delivered(store, one)).collect();
 
         let standing = |scope: &Scope| match scope.local(&store.codecs) {
             Some(local) => self.replicas.get(&local).map_or(Standing::CatchingUp, |replica| replica.standing),
@@ -236,7 +247,7 @@ impl Transfers {
 
         let summaries = request.scopes.iter().take(MAX_SCOPES).map(summary).collect();
         let mut response =
-            Envelope { header: Response { summaries, reports, ..Response::default() }, pairs: Bytes::new() };
+            Envelope { header: Response { summaries, reports, receipts, ..Response::default() }, pairs: Bytes::new() };
         response.header.doubts = request.exchange_doubts(store);
         response.header.uncovered = request.coverage.as_ref().and_then(|coverage| store.first_uncovered(coverage));
         if let Some(request) = &request.page {
@@ -267,6 +278,10 @@ impl Transfers {
             return self.record(now.mono, store, &question.peer, result);
         }
 
+        if let Some(peer) = self.review.round.as_ref().and_then(|round| round.recipient_of(id)) {
+            return self.visit_completed(now, store, peer, result);
+        }
+
         let now = now.mono;
         if let Some(mut fetch) = self.older.take_if(|fetch| fetch.request == Some(id)) {
             let peer = fetch.peer.clone();
@@ -294,6 +309,7 @@ impl Transfers {
             || !Arc::ptr_eq(&self.peers, &store.peers)
             || store.fallback.transfer_with.is_some()
             || store.contents.has_new_doubts()
+            || store.contents.has_values() != self.review.had_values
             || self.next_deadline().is_some_and(|deadline| deadline <= now.mono);
         if !is_due {
             return false;
@@ -313,6 +329,7 @@ impl Transfers {
             // The join has its own limits and problems, so the wait for it is no stall.
             self.replicas.values_mut().for_each(|replica| replica.progress_at = now.mono);
         }
+        self.review_rosters(now, store);
         self.review_doubts(now, store);
         self.push_doubts(now.mono, store);
         true
@@ -334,7 +351,7 @@ impl Transfers {
             self.next_periodic,
             disk,
             self.doubts.next_deadline(),
-            self.roster.next_deadline(),
+            self.review.next_deadline(),
         ];
         timers.into_iter().chain(exchanges).flatten().min()
     }
@@ -402,10 +419,16 @@ impl Transfers {
     }
 
     fn follow_peers(&mut self, store: &GossipStore) {
-        if Arc::ptr_eq(&self.peers, &store.peers) {
+        if Arc::ptr_eq(&self.peers, &store.peers) && !self.live.is_empty() {
             return;
         }
+        for peer in store.peers.iter().filter(|peer| !self.live.contains(&peer.node())) {
+            // The last review may have lacked this member.
+            self.review.attempts = 0;
+            self.replicas.values_mut().for_each(|replica| replica.peer_appeared(peer));
+        }
         self.peers = store.peers.clone();
+        self.live = self.peers.iter().map(Peer::node).chain([own_node(&self.name, self.disk.as_ref())]).collect();
         self.failures.retain(&self.peers);
         self.questions.retain(|_, question| store.peer(&question.peer).is_some_and(|peer| peer.pages));
         self.older.take_if(|fetch| store.peer(&fetch.peer).is_none_or(|peer| peer.pages));
@@ -506,6 +529,11 @@ impl Transfers {
             self.next_recheck.get_or_insert(now + RECHECK_INTERVAL);
         }
     }
+}
+
+/// Returns the checksum of the id of this node, as [`Peer::node`] does for a peer.
+fn own_node(name: &NodeName, disk: Option<&Disk>) -> u32 {
+    disk.map_or_else(|| node_checksum(name.as_str()), |disk| disk.node)
 }
 
 #[cfg(test)]

@@ -174,6 +174,14 @@ impl Broadcasts {
         self.to_all.local.len() + self.to_annulus.local.len()
     }
 
+    /// Drops the local broadcasts of the selected keys, but those for other programs only if `also_to_all` is set.
+    pub(crate) fn drop_own(&mut self, is_selected: impl Fn(&str) -> bool, also_to_all: bool) {
+        self.to_annulus.local.drop_where(|(key, _)| is_selected(key));
+        if also_to_all {
+            self.to_all.local.drop_where(|(key, _)| is_selected(key));
+        }
+    }
+
     /// Returns the number and size of the queued user broadcasts.
     pub(crate) fn queued_updates(&self) -> QueuedUpdates {
         let queues = [&self.to_all.relayed, &self.to_annulus.relayed, &self.full_beats];

@@ -175,6 +175,14 @@ impl<T: Broadcast> TransmitQueue<T> {
         }
     }
 
+    /// Drops the broadcasts for whose first part `is_dropped` holds.
+    pub(crate) fn drop_where(&mut self, is_dropped: impl Fn(&T::Part) -> bool) {
+        let dropped = self.slots.iter().filter(|(_, slot)| slot.item.parts().first().is_some_and(&is_dropped));
+        for id in dropped.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.drop(id);
+        }
+    }
+
     fn carriers(&self, first: &T::Part, is_wanted: impl Fn(&T::Part) -> bool) -> Vec<u64> {
         let newest = self.newest.range(first..).take_while(|(part, _)| is_wanted(part));
         let superseded = self.superseded.range((first.clone(), 0)..).take_while(|(part, _)| is_wanted(part));

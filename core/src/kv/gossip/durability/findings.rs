@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use crate::clock::Now;
 use crate::kv::gossip::state::Contents;
 use crate::kv::gossip::state::doubts::{Cause, Doubt, DoubtRecord};
-use crate::kv::gossip::state::roster::Reach;
-use crate::plural::count;
 use crate::wording;
 
 /// Maximum number of doubts that one problem describes.
@@ -74,12 +72,6 @@ impl Doubt {
     }
 }
 
-impl Reach {
-    pub(crate) fn describe(self) -> String {
-        format!("this node reaches only {} of the {} that last held the values", self.live, count(self.total, "member"))
-    }
-}
-
 impl Contents {
     /// Returns the text of each problem that the open doubts raise.
     #[must_use]
@@ -93,18 +85,10 @@ impl Contents {
         let mut problems = BTreeMap::new();
         for (problem, events) in groups {
             let events = wording::list_with("; ", events, MAX_DESCRIBED);
-            let text = format!("{events}. {}. Then run `annulus kv catch-up --skip`", problem.remedy());
+            let text = format!("{events}. {}. Then run `annulus kv accept-loss`", problem.remedy());
             problems.insert(problem, text);
         }
         problems
-    }
-
-    /// Returns a description if this node reaches no more than half of the last stable membership.
-    #[must_use]
-    pub fn minority(&self) -> Option<String> {
-        let state = self.lock();
-        let reach = state.doubts.record.roster.reach(&state.fleet.current);
-        reach.is_minority().then(|| reach.describe())
     }
 
     /// Returns the record of doubt, to save it.

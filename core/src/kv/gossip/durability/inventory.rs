@@ -159,12 +159,11 @@ impl Inventory {
 
 /// Describes the current copies of a scope, for a holding with this time.
 fn copies(state: &State, scope: &Scope, unix_millis: i64) -> Option<Copies> {
-    let fleet = &state.fleet.current;
-    let reach = state.doubts.record.roster.reach(fleet);
+    let run = state.doubts.runs.get(&scope.name)?;
     Some(Copies {
-        run: state.doubts.runs.get(&scope.name)?.id,
-        disks: fleet.durable_holders.iter().copied().take(MAX_DISKS).collect(),
+        run: run.id,
+        disks: state.fleet.current.durable_holders.iter().copied().take(MAX_DISKS).collect(),
         since: unix_millis / 1000 - RECORD_AGE_SECS,
-        was_connected: reach.live > 1 && reach.live == reach.total,
+        was_connected: run.has_peers && !run.lacks_members,
     })
 }

@@ -1,13 +1,15 @@
 //! What is known about the past of a copy of a scope. Nodes exchange it with their summaries, and save it on disk.
 //!
 //! It answers two questions about a disk: whether the copy contains all of the disk's changes, and whether the disk may
-//! hold values whose removal the copy has forgotten. Times are Unix seconds.
+//! hold values whose removal the copy has forgotten. It also carries the roster. Times are Unix seconds.
 
 use std::collections::BTreeMap;
 
 use prost::Message;
 
-/// Maximum number of disks remembered. A disk that is forgotten is merged instead of set aside.
+use super::roster::{Roster, Version};
+
+/// Maximum number of disks remembered. A disk that is forgotten is merged, unless it was handed over.
 const MAX_DISKS: usize = 256;
 
 /// Maximum number of loads remembered.
@@ -31,6 +33,9 @@ pub(crate) struct Lineage {
     /// When the oldest copy that this one has met was created, if that is known.
     #[prost(int64, optional, tag = "4")]
     pub(crate) began: Option<i64>,
+    /// The disks that count. `None` until the scope has had keys, and before release 0.1.5.
+    #[prost(message, optional, tag = "5")]
+    pub(crate) roster: Option<Roster>,
 }
 
 /// A node merged its disk into the copy.
@@ -92,6 +97,18 @@ impl Lineage {
     /// Records that this copy contains everything in `other`.
     pub(crate) fn absorb(&mut self, other: &Self) {
         self.add_marks(other.marks.iter().map(|(id, mark)| (*id, *mark)));
+        if other.roster_version() > self.roster_version() {
+            self.roster.clone_from(&other.roster);
+        }
+    }
+
+    /// Returns the roster, unless it exceeds the limits.
+    pub(crate) fn valid_roster(&self) -> Option<&Roster> {
+        self.roster.as_ref().filter(|roster| roster.is_valid())
+    }
+
+    pub(crate) fn roster_version(&self) -> Option<Version> {
+        self.valid_roster().map(|roster| roster.version)
     }
 
     pub(crate) fn add_loads(&mut self, loads: impl IntoIterator<Item = Load>) {

@@ -26,7 +26,7 @@ pub struct Record {
     /// When the node was last caught up and had a peer.
     #[prost(int64, tag = "6")]
     pub(crate) contact: i64,
-    /// The durable members that were alive at `time`.
+    /// The durable members that were alive and in the roster at `time`.
     #[prost(message, repeated, tag = "7")]
     pub(crate) members: Vec<DurableMember>,
     /// Whether any key was ever written.
@@ -41,15 +41,27 @@ pub struct Record {
     /// `None` before release 0.1.4.
     #[prost(message, optional, tag = "11")]
     pub(crate) limits: Option<Limits>,
-    /// The roster and the open doubts about the scope. They are written with the keys, so no crash separates them.
+    /// The open doubts about the scope. They are written with the keys, so no crash separates them.
     #[prost(message, required, tag = "12")]
     pub(crate) doubts: DoubtRecord,
     /// The id of the run at `time`, or 0 before release 0.1.4.
     #[prost(fixed64, tag = "13")]
     pub(crate) run: u64,
+    /// The copy's first id, if `id` has changed since.
+    #[prost(fixed64, optional, tag = "14")]
+    pub(crate) first_id: Option<u64>,
+    /// Whether the node has left, and enough disks of the saved roster have saved all its changes. Earlier releases drop
+    /// this field when they write the record.
+    #[prost(bool, tag = "15")]
+    pub(crate) is_handed_over: bool,
 }
 
 impl Record {
+    /// Returns the id under which a roster counts the disk. It stays the same if the node is renamed.
+    pub(crate) fn disk_id(&self) -> u64 {
+        self.first_id.unwrap_or(self.id)
+    }
+
     /// Returns `true` if a copy with this lineage contains every change on the disk.
     pub(crate) fn is_covered_by(&self, lineage: &Lineage) -> bool {
         self.lineage.marks.get(&self.id).is_some_and(|mark| lineage.covers(self.id, *mark))

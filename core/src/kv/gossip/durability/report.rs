@@ -4,6 +4,7 @@ use prost::Message;
 
 use super::lineage::Lineage;
 use super::record::DurableMember;
+use super::roster::{Storage, Version};
 
 /// What a node knows about the disks of a scope.
 #[derive(Clone, PartialEq, Message)]
@@ -22,6 +23,36 @@ pub(crate) struct Report {
     /// The id of the copy's run. `None` before release 0.1.4.
     #[prost(fixed64, optional, tag = "5")]
     pub(crate) run: Option<u64>,
+    /// `None` before release 0.1.5, and from a node that has registered a wider scope.
+    #[prost(message, optional, tag = "6")]
+    pub(crate) seat: Option<Seat>,
+}
+
+/// How a node takes part in the rounds of a scope.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Seat {
+    /// The id of the node's disk, once the copy in memory contains it.
+    #[prost(fixed64, optional, tag = "1")]
+    pub(crate) disk: Option<u64>,
+    /// Whether that disk cannot be written.
+    #[prost(bool, tag = "2")]
+    pub(crate) has_failed: bool,
+    /// Whether the process has been in a successful round under some version of its roster.
+    #[prost(bool, tag = "3")]
+    pub(crate) kept_running: bool,
+    /// Whether it has been in one under the current version.
+    #[prost(bool, tag = "4")]
+    pub(crate) is_checked: bool,
+}
+
+impl Seat {
+    pub(crate) const fn storage(self) -> Storage {
+        match self.disk {
+            None => Storage::Memory,
+            Some(id) if self.has_failed => Storage::FailedDisk(id),
+            Some(id) => Storage::Disk(id),
+        }
+    }
 }
 
 /// Fields of the record on a disk that is not loaded yet.
@@ -34,4 +65,9 @@ pub(crate) struct Unloaded {
     pub(crate) kept_since: i64,
     #[prost(message, repeated, tag = "3")]
     pub(crate) members: Vec<DurableMember>,
+    /// The checksum of the id of the node that wrote the disk. The node may have another id by now.
+    #[prost(fixed32, optional, tag = "4")]
+    pub(crate) writer: Option<u32>,
+    #[prost(message, optional, tag = "5")]
+    pub(crate) roster: Option<Version>,
 }

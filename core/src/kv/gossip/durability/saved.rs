@@ -5,6 +5,7 @@ use super::report::Unloaded;
 use super::rows::RowFault;
 use super::task::Replaced;
 use super::verdict::Wait;
+use crate::kv::gossip::state::peers::node_checksum;
 
 /// The disk's copy of a scope.
 #[derive(Debug, Default)]
@@ -22,6 +23,8 @@ pub(crate) struct Saved {
     /// Whether the disk names other members, and the node has met none since it loaded.
     pub(crate) is_unchecked: bool,
     pub(crate) is_forced: bool,
+    /// The store's mark at which a leaving node has handed over all its changes.
+    pub(crate) handed_over_at: Option<u64>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -71,6 +74,8 @@ impl Saved {
             time: (self.phase != Phase::Unopened).then_some(self.record.time),
             kept_since: self.record.lineage.kept_since,
             members: self.record.members.clone(),
+            writer: Some(node_checksum(&self.record.owner.node)),
+            roster: self.record.lineage.roster_version(),
         })
     }
 

@@ -24,8 +24,10 @@ pub struct DiskStatus {
     pub replaced: Vec<String>,
     /// The open doubts of the whole cluster.
     pub doubts: BTreeMap<DoubtProblem, String>,
-    /// Whether the node serves its disk's values while it does not reach most of its earlier peers.
-    pub is_unchecked: bool,
+    /// Why the values that the node serves from its disk may be old.
+    pub unchecked: Option<String>,
+    /// The cause and the remedy, if exports stay refused for lack of members.
+    pub export_blocked: Option<String>,
     /// Whether all members must keep the removals that have left the window.
     pub holds_expiry: bool,
 }

@@ -17,8 +17,10 @@ pub(crate) struct Evidence<'a> {
     pub(crate) lineage: &'a Lineage,
     /// The peers that have responded.
     pub(crate) peers: Vec<Witness<'a>>,
-    /// The live durable members, including this node.
+    /// The live durable members including this node, under their current ids and those on their disks.
     pub(crate) present: Vec<u32>,
+    /// Whether the node has left in order, and the disks that took over its changes are alive.
+    pub(crate) is_handed_over: bool,
     /// Whether a response is still expected.
     pub(crate) has_silent: bool,
     /// Whether a member of a release without disks is alive. It counts as caught up.
@@ -88,7 +90,7 @@ impl Evidence<'_> {
             return Verdict::Merge;
         }
 
-        if is_outdated && record.is_covered_by(self.lineage) {
+        if is_outdated && (self.is_handed_over || record.is_covered_by(self.lineage)) {
             return Verdict::Replace(Reason::Superseded);
         }
         if self.has_silent || unloaded.clone().any(|disk| disk.time.is_none()) {

@@ -41,6 +41,8 @@ pub(crate) struct Joined<E> {
     /// The keyless tombstones that the join moves into the content. They are a part of `added`.
     pub(crate) applied: Option<E>,
     pub(crate) keyless: Option<E>,
+    /// Whether the join discards changes that follow the last delete. Their writer may [repeat](super::order) them.
+    pub(crate) discards_later: bool,
 }
 
 /// What the last delete leaves of a copy's content.
@@ -81,8 +83,10 @@ pub(crate) fn join<E: Entries>(
     }
 
     let mut keyless = union(local.keyless.clone(), sent.keyless.clone(), now)?;
-    for row in [local, sent] {
-        keyless = union(keyless, row.tombstones_after(liveness, now), now)?;
+    let mut discards_later = false;
+    for later in [local, sent].into_iter().filter_map(|row| row.discarded_after(liveness)) {
+        discards_later = true;
+        keyless = union(keyless, later.tombstones(now), now)?;
     }
     let deleted_at = liveness.delete_time();
     // Content that was created after a removal keeps its entries whatever their stamps, as an import must.
@@ -91,7 +95,7 @@ pub(crate) fn join<E: Entries>(
     let keyless = select(keyless.as_ref(), |stamp| stamp > deleted_at && !applies(stamp));
 
     let added = union(added, applied.clone(), now)?;
-    Ok(Joined { liveness, keeps_local, added, applied, keyless })
+    Ok(Joined { liveness, keeps_local, added, applied, keyless, discards_later })
 }
 
 impl<E: Entries> Row<E> {
@@ -105,12 +109,12 @@ impl<E: Entries> Row<E> {
         content.stamped(|stamp| stamp > latest.delete_micros).map_or(Remainder::Inseparable, Remainder::Part)
     }
 
-    /// Returns the tombstones that follow a delete that discards this copy. A replacement has no exact time, and
+    /// Returns the changes that follow a delete that discards this copy. A replacement has no exact time, and
     /// discards them too.
-    fn tombstones_after(&self, latest: Liveness, now: Now) -> Option<E> {
+    fn discarded_after(&self, latest: Liveness) -> Option<E> {
         let is_discarded = latest.deleted || latest.ignores(self.liveness);
         let content = self.content.as_ref().filter(|_| is_discarded && latest.delete_micros > 0)?;
-        content.stamped(|stamp| stamp > latest.delete_micros)?.tombstones(now)
+        select(Some(content), |stamp| stamp > latest.delete_micros)
     }
 }
 

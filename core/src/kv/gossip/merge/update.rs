@@ -75,6 +75,7 @@ impl GossipStore {
         }
         let split_copy = [sent.liveness, local.liveness].into_iter().find(|copy| latest.splits(*copy));
         let joined = row::join(&local, &sent, &codec, now)?;
+        self.contents.lock().crossings += u64::from(joined.discards_later);
 
         let mut next = stored.clone();
         let loses_content = local.content.is_some() && !joined.keeps_local && !latest.deleted;

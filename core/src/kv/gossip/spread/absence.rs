@@ -24,8 +24,8 @@ impl GossipStore {
     #[must_use]
     pub fn may_miss_keys(&self, now: Now) -> bool {
         let state = self.contents.lock();
-        let reach = state.doubts.record.roster.reach(&state.fleet.current);
-        self.is_loading || reach.live < reach.total || state.fleet.misses_peer_since(self.config.window_start(now))
+        let lacks_members = state.doubts.runs.values().any(|run| run.lacks_members);
+        self.is_loading || lacks_members || state.fleet.misses_peer_since(self.config.window_start(now))
     }
 
     pub(super) fn response_to_absence(&self, now: Now, pair: &ExtendedPair) -> Response {

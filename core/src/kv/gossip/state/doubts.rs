@@ -9,7 +9,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
-use super::roster::Roster;
+use super::legacy_roster::LegacyRoster;
 use crate::clock::Now;
 use crate::cold::ColdSort as _;
 
@@ -28,7 +28,7 @@ pub struct DoubtRecord {
     #[prost(btree_map = "fixed64, int64", tag = "2")]
     ended: BTreeMap<u64, i64>,
     #[prost(message, required, tag = "3")]
-    pub(crate) roster: Roster,
+    pub(crate) roster: LegacyRoster,
     /// When an export of all values last succeeded, in Unix seconds.
     #[prost(int64, optional, tag = "4")]
     pub(crate) exported_at: Option<i64>,
@@ -101,6 +101,10 @@ pub(crate) struct Run {
     pub(crate) id: u64,
     /// Whether this node has merged its disk into the copy.
     pub(crate) has_loaded: bool,
+    /// Whether a member of the scope's roster is missing.
+    pub(crate) lacks_members: bool,
+    /// Whether another member that holds values is alive.
+    pub(crate) has_peers: bool,
 }
 
 /// The record, and this process's inputs to it.

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::wire::NodeName;
 
-/// Maximum number of absent members remembered.
-const MAX_ABSENT: usize = 4096;
+/// Maximum number of absent members remembered by name.
+const MAX_ABSENT: usize = 256;
 
 /// A peer that has run for this many seconds before a node sees it was in another partition.
 const JOIN_SECS: i64 = 300;
@@ -20,6 +20,8 @@ pub struct Fleet {
     pub has_earlier_version: bool,
     /// Whether one of them has a central store as its primary.
     pub has_central_primary: bool,
+    /// Whether all of them have one.
+    pub lacks_gossip_primary: bool,
     /// Whether this node or a live Annulus member does not announce keyless tombstones, as 0.1.4 and earlier do.
     pub lacks_keyless: bool,
     /// Whether a member that loads its disk asks all to keep the removals that have left the window.
@@ -32,14 +34,14 @@ pub struct Fleet {
     pub left: BTreeSet<NodeName>,
     /// The announced horizons of deleted keys.
     pub delete_horizons: BTreeSet<i64>,
-    /// The checksums of the ids of the live members that hold values, including this node.
-    pub holders: BTreeSet<u32>,
-    /// Those among them that have a disk.
+    /// The checksums of the ids of the live members that hold values on a disk, including this node.
     pub durable_holders: BTreeSet<u32>,
     /// The checksums of the members that have left on purpose.
     pub former_holders: BTreeSet<u32>,
     /// Whether this node is an observer.
     pub is_observer: bool,
+    /// Whether the members cannot include this node in a round, because it is an observer or announces no pages.
+    pub is_bystander: bool,
 }
 
 /// This node's knowledge of the fleet. The window is in force at first, because a dropped tombstone cannot be restored.
@@ -57,6 +59,8 @@ pub(crate) struct FleetView {
     absent: BTreeMap<NodeName, Absence>,
     /// When the last peer failed.
     alone_since: Option<i64>,
+    /// The start of the latest absence that no longer fits in `absent`.
+    forgotten_absence: Option<i64>,
 }
 
 #[derive(Debug)]
@@ -86,7 +90,7 @@ impl FleetView {
 
     /// Returns `true` if a peer has failed at or after this time, and has not returned.
     pub(crate) fn misses_peer_since(&self, unix_secs: i64) -> bool {
-        self.absent.values().any(|absence| absence.since >= unix_secs)
+        self.absent.values().any(|absence| absence.since >= unix_secs) || self.forgotten_absence >= Some(unix_secs)
     }
 
     /// Replaces the fleet. Returns the peers that are back, each with the start of its absence.
@@ -95,7 +99,9 @@ impl FleetView {
         for (name, started) in fleet.peers.iter().filter(|(name, _)| !self.current.peers.contains_key(*name)) {
             let known = self.absent.remove(name).filter(|absence| absence.started == *started);
             // All peers may have been replaced while this node was cut off.
-            let since = known.map(|absence| absence.since).or(self.alone_since.filter(|_| *started < now - JOIN_SECS));
+            let cut_off = self.alone_since.filter(|_| *started < now - JOIN_SECS);
+            let forgotten = self.forgotten_absence.filter(|since| started < since);
+            let since = known.map(|absence| absence.since).or(forgotten).or(cut_off);
             returned.extend(since.map(|since| (name.clone(), since)));
         }
 
@@ -111,6 +117,7 @@ impl FleetView {
         while self.absent.len() > MAX_ABSENT {
             let oldest = self.absent.values().map(|absence| absence.since).min();
             self.absent.retain(|_, absence| Some(absence.since) != oldest);
+            self.forgotten_absence = oldest;
         }
 
         self.has_met_older |= fleet.has_earlier_version || fleet.has_foreign;

@@ -19,6 +19,18 @@ pub struct Peer {
     pub durable: Option<u32>,
 }
 
+impl Peer {
+    /// Returns the checksum of the member's node id. Without a disk, the member's name stands in for the id.
+    pub(crate) fn node(&self) -> u32 {
+        self.durable.unwrap_or_else(|| node_checksum(self.name.as_str()))
+    }
+}
+
+/// Returns the checksum of a node's id, as a durable member announces it.
+pub(crate) fn node_checksum(id: &str) -> u32 {
+    crc32fast::hash(id.as_bytes())
+}
+
 /// Counts how often in a row the same difference was found with each peer.
 ///
 /// Some differences cannot be repaired, for example because only one node has a key's type. Repair uses the count to

@@ -16,6 +16,7 @@ use crate::kv::codec::Scope;
 use crate::kv::gossip::durability::confirm::Waiter;
 use crate::kv::gossip::durability::saved::Phase;
 use crate::kv::gossip::durability::{Batch, Disk, DiskStatus, Outcome, Running, Selection, Task, Work};
+use crate::kv::gossip::state::legacy_roster::LegacyRoster;
 use crate::kv::gossip::{Contents, GossipStore};
 use crate::kv::pair::read_state;
 use crate::wire::NodeName;
@@ -87,7 +88,10 @@ impl Transfers {
             }
             (Work::Open, Outcome::Opened(records)) => {
                 disk.succeeded();
-                disk.had_records = !records.is_empty();
+                // A release without rosters has used the disk, so the one in the file of doubts is out of date.
+                if !records.is_empty() && records.iter().all(|record| record.run == 0) {
+                    store.contents.lock().doubts.record.roster = LegacyRoster::default();
+                }
                 for record in &records {
                     disk.hold_expiry_for(now, &store.config, record);
                     store.contents.merge_doubts(&record.doubts);
@@ -129,7 +133,8 @@ impl Transfers {
         if let Some(key) = &key {
             store.encoded_stored(key);
         }
-        if store.merge_acked_pair(now, pair, &peer, Some(self.name.clone())) {
+        // A disk that is being handed over must not become the only one with a change.
+        if store.merge_acked_pair(now, pair, &peer, Some(self.name.clone())) && !self.review.is_handing_over {
             self.add_waiter(now, store, Waiter::new(store, key, Some(peer), id));
         }
     }
@@ -142,7 +147,9 @@ impl Transfers {
                 let Some(replica) = replica.filter(|replica| !replica.saved.is_pending()) else { return };
                 // The disk now answers for this change, even if the node is leaving or has not flipped yet.
                 replica.saved.record.was_primary = true;
-                store.journal(|journal| journal.advance(now));
+                if !self.review.is_handing_over {
+                    store.journal(|journal| journal.advance(now));
+                }
             }
             None if !self.leaving && self.replicas.values().any(|replica| replica.saved.is_pending()) => return,
             None => {}
@@ -155,9 +162,14 @@ impl Transfers {
     pub fn disk_status(&self, now: Now, contents: &Contents) -> DiskStatus {
         let mut status = self.disk.as_ref().map(|disk| disk.status(now)).unwrap_or_default();
         status.doubts = contents.doubt_problems();
-        status.is_unchecked = self.disk.is_some() && contents.has_values() && contents.minority().is_some();
+        if contents.has_values() {
+            status.export_blocked = self.export_blocked(now, contents);
+            status.unchecked = self.disk.as_ref().and_then(|_| self.shortfall());
+        }
         for replica in self.replicas.values() {
-            status.is_unchecked |= replica.saved.is_unchecked;
+            if replica.saved.is_unchecked && replica.roster().is_none_or(|roster| !roster.has_met) {
+                status.unchecked.get_or_insert_with(|| "it has met none of its earlier peers".to_owned());
+            }
             status.holds_expiry |= replica.saved.is_pending() && !replica.saved.is_unreadable;
         }
         status

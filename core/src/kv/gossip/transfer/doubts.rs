@@ -60,20 +60,13 @@ impl Transfers {
         }
     }
 
-    /// Ends all known doubts, and accepts the live members as the whole cluster. Returns a description of each.
+    /// Ends all known doubts. Returns a description of each.
     pub(super) fn accept_doubts(&mut self, now: Now, store: &GossipStore) -> Vec<String> {
         let ended = store.contents.lock().doubts.end(now, |_| true);
         if ended.iter().any(|doubt| doubt.cause() == Cause::Lost) {
             self.imported(now, store);
         }
-
-        let minority = store.contents.minority();
-        if minority.is_some() {
-            let state = &mut *store.contents.lock();
-            state.doubts.record.roster.replace(now.unix_millis(), &state.fleet.current.holders);
-            state.doubts.has_news = true;
-        }
-        ended.iter().map(Doubt::describe).chain(minority).collect()
+        ended.iter().map(Doubt::describe).collect()
     }
 
     pub(super) fn review_doubts(&mut self, now: Now, store: &GossipStore) {
@@ -82,9 +75,8 @@ impl Transfers {
         }
         let state = &mut *store.contents.lock();
         for replica in self.replicas.values_mut() {
-            replica.review_doubts(now, state, self.disk.as_ref());
+            replica.review_doubts(now, state, self.disk.as_ref(), &self.live);
         }
-        self.review_roster(now, state);
     }
 
     pub(super) fn push_doubts(&mut self, now: Instant, store: &GossipStore) {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Transfers;
-use super::message::{Delivered, Envelope, Request, Standing};
+use super::message::{Delivered, Envelope, Receipt, Request, Standing};
 use super::pass::{Direction, Pass};
 use super::replica::{PeerCopy, Replica, View};
 use crate::clock::Now;
@@ -85,9 +85,8 @@ impl Exchange {
     }
 
     pub(super) fn pass_ended(&mut self, store: &GossipStore, pass: &Pass) {
-        let Some(start) = pass.lineages.as_ref().filter(|start| start.rejected == store.rejected()) else { return };
-        // With fewer keys, the peer may have restarted since its summary.
-        if pass.position.keys >= pass.summary.keys {
+        let Some(start) = pass.intact_lineages(store) else { return };
+        if pass.covers_summary() {
             self.lineage.absorb(&start.theirs.lineage);
         }
         if pass.direction == Direction::Both {
@@ -133,15 +132,8 @@ impl Replica {
         self.exchange.lineage.clone()
     }
 
-    /// Handles the lineage in a peer's summary. `is_equal` is whether the two copies have the same digests.
-    pub(super) fn compare_lineages(
-        &mut self,
-        now: Now,
-        store: &GossipStore,
-        peer: &NodeName,
-        copy: &PeerCopy,
-        is_equal: bool,
-    ) {
+    /// Handles the lineage in a peer's summary.
+    pub(super) fn compare_lineages(&mut self, now: Now, store: &GossipStore, peer: &NodeName, copy: &PeerCopy) {
         let ours = self.lineage(now, store);
         let theirs = &copy.report.lineage;
         self.exchange.meet(theirs);
@@ -149,10 +141,10 @@ impl Replica {
             let started = store.contents.lock().fleet.current.peers.get(peer).copied();
             self.exchange.earliest_peer_start = started.into_iter().chain(self.exchange.earliest_peer_start).min();
         }
-        if is_equal {
+        if copy.is_equal {
             self.exchange.lineage.absorb(theirs);
         }
-        if is_equal && copy.is_served() {
+        if copy.is_equal && copy.is_served() {
             self.exchange.deliver(peer, ours, &copy.report);
         }
     }
@@ -167,9 +159,12 @@ impl Transfers {
         };
 
         let mut lineage = replica.lineage(now, store);
+        let mut seat = Some(replica.seat(self.disk.as_ref()));
         // The peer gets only a part of a wider scope.
         if local != *scope {
             lineage.marks.clear();
+            lineage.roster = None;
+            seat = None;
         }
         Report {
             lineage,
@@ -177,17 +172,28 @@ impl Transfers {
             has_loaded: replica.saved.has_loaded,
             rejected: store.rejected(),
             run: Some(replica.run),
+            seat,
         }
     }
 
-    pub(super) fn delivered(&mut self, store: &GossipStore, delivered: &Delivered) {
-        let replica = self.replicas.get_mut(&delivered.scope).filter(|_| delivered.rejected == store.rejected());
+    pub(super) fn delivered(&mut self, store: &GossipStore, delivered: &Delivered) -> Receipt {
         // A node that is catching up has restarted since it had the keys.
-        if let Some(replica) = replica.filter(|replica| replica.standing != Standing::CatchingUp) {
-            replica.exchange.meet(&delivered.lineage);
-            replica.exchange.lineage.absorb(&delivered.lineage);
-            self.has_input = true;
+        let Some(replica) = self.replicas.get_mut(&delivered.scope).filter(|replica| replica.is_served()) else {
+            return Receipt::default();
+        };
+        self.has_input = true;
+        if delivered.rejected != store.rejected() {
+            replica.may_be_missed = true;
+            return Receipt::default();
         }
+        replica.exchange.meet(&delivered.lineage);
+        replica.exchange.lineage.absorb(&delivered.lineage);
+
+        let roster = replica.exchange.lineage.roster_version();
+        if delivered.is_checked && roster == delivered.lineage.roster_version() {
+            replica.adopt_check(&self.name, self.disk.as_ref());
+        }
+        Receipt { is_accepted: true, roster }
     }
 
     pub(super) fn send_deliveries(&mut self) {
@@ -197,6 +203,7 @@ impl Transfers {
                     scope: replica.scope.clone(),
                     lineage: delivery.lineage.clone(),
                     rejected: delivery.rejected,
+                    is_checked: false,
                 });
                 let header = Request { to: delivery.peer.to_string(), delivered, ..Request::default() };
                 let request = Envelope { header, pairs: Bytes::new() };

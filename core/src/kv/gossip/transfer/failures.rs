@@ -7,7 +7,7 @@ use crate::backoff::Backoff;
 use crate::kv::gossip::state::peers::{Peer, retain_peers};
 use crate::wire::NodeName;
 
-const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
+pub(super) const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
 
 /// The consecutive failures of requests to one peer.
 #[derive(Debug)]

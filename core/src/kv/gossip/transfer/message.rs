@@ -9,6 +9,7 @@ use prost::Message;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::durability::lineage::Lineage;
 use crate::kv::gossip::durability::report::Report;
+use crate::kv::gossip::durability::roster::Version;
 use crate::kv::gossip::state::doubts::DoubtRecord;
 use crate::wire::compact::MAGIC;
 
@@ -104,6 +105,12 @@ pub struct Request {
     /// Requests the record of doubt, unless it has this digest.
     #[prost(fixed64, optional, tag = "6")]
     pub(super) doubts_digest: Option<u64>,
+    /// The deliveries of a round. Each gets a [`Receipt`].
+    #[prost(message, repeated, tag = "7")]
+    pub(super) deliveries: Vec<Delivered>,
+    /// Whether the receiver must write its disk before it responds.
+    #[prost(bool, tag = "8")]
+    pub must_save: bool,
     #[prost(message, optional, tag = "15")]
     pub(super) coverage: Option<Coverage>,
 }
@@ -127,6 +134,20 @@ pub(super) struct Delivered {
     /// [`Report::rejected`] before the keys were sent. The statement is void if the count has changed.
     #[prost(uint64, tag = "3")]
     pub(super) rejected: u64,
+    /// Whether a round under the lineage's roster has succeeded.
+    #[prost(bool, tag = "4")]
+    pub(super) is_checked: bool,
+}
+
+/// The response to one of [`Request::deliveries`].
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Receipt {
+    /// `false` if the statement was void.
+    #[prost(bool, tag = "1")]
+    pub(super) is_accepted: bool,
+    /// The responder's roster afterwards.
+    #[prost(message, optional, tag = "2")]
+    pub(super) roster: Option<Version>,
 }
 
 /// Requests the keys in a range that the sender lacks or has in another version.
@@ -165,6 +186,11 @@ pub struct Response {
     /// The responder's record of doubt, if it was requested.
     #[prost(message, optional, tag = "5")]
     pub doubts: Option<DoubtRecord>,
+    #[prost(message, repeated, tag = "6")]
+    pub(super) receipts: Vec<Receipt>,
+    /// Whether the responder has written its disk, as [`Request::must_save`] asked.
+    #[prost(bool, tag = "7")]
+    pub is_saved: bool,
     /// A live key that the request's [`Coverage`] omits.
     #[prost(string, optional, tag = "15")]
     pub(super) uncovered: Option<String>,

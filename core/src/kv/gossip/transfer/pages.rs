@@ -37,9 +37,13 @@ impl GossipStore {
         known.chain(self.only_keyless(&state, scope, "")).count() as u64
     }
 
-    /// Builds the request for the page that follows the key `after`.
-    pub(super) fn page_request(&self, scope: &Scope, after: &str, max_bytes: usize) -> PageRequest {
-        let keys = self.next_keys(scope, after);
+    /// Returns `true` if the scope has any key, even a deleted one.
+    pub(super) fn has_keys(&self, scope: &Scope) -> bool {
+        self.contents.lock().in_scope(scope, "").next().is_some()
+    }
+
+    /// Builds the request for the page that follows the key `after`. `keys` are the local [next keys](Self::next_keys).
+    pub(super) fn page_request(&self, scope: &Scope, after: &str, keys: &[Arc<str>], max_bytes: usize) -> PageRequest {
         PageRequest {
             scope: scope.clone(),
             after: after.to_owned(),
@@ -83,7 +87,8 @@ impl GossipStore {
         pairs.freeze()
     }
 
-    fn next_keys(&self, scope: &Scope, after: &str) -> Vec<Arc<str>> {
+    /// Returns as many of the keys that follow `after` as one page compares.
+    pub(super) fn next_keys(&self, scope: &Scope, after: &str) -> Vec<Arc<str>> {
         let state = self.contents.lock();
         let known = state.in_scope(scope, after).map(|(key, _)| key).take(MAX_PAGE_KEYS);
         let keyless = self.only_keyless(&state, scope, after).take(MAX_PAGE_KEYS);

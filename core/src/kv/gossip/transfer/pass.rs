@@ -1,10 +1,11 @@
 //! One walk through a scope with one peer, a page at a time.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::message::{Envelope, MAX_PAGE_KEYS, Page, Request, Standing, Summary};
+use crate::cold::CollectMap as _;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::lineage::Lineage;
@@ -60,6 +61,8 @@ pub(super) struct Pass {
     page_bytes: usize,
     awaits_page: bool,
     at_end: bool,
+    /// The keys that the peer may want from the requested page, by their digests at the time of the request.
+    offered: BTreeMap<u64, Arc<str>>,
     to_push: VecDeque<Arc<str>>,
 }
 
@@ -85,6 +88,7 @@ impl Pass {
             page_bytes: store.config.first_page_bytes(),
             awaits_page: false,
             at_end: false,
+            offered: BTreeMap::new(),
             to_push: VecDeque::new(),
         }
     }
@@ -103,7 +107,15 @@ impl Pass {
         self.sent_at = now;
         self.awaits_page = self.to_push.is_empty();
 
-        let page = self.awaits_page.then(|| store.page_request(scope, &self.position.after, self.page_bytes));
+        let page = self.awaits_page.then(|| {
+            let keys = store.next_keys(scope, &self.position.after);
+            let request = store.page_request(scope, &self.position.after, &keys, self.page_bytes);
+            if self.direction == Direction::Both {
+                let digested = keys.into_iter().filter_map(|key| Some((store.digests.current(&key)?, key)));
+                self.offered = digested.collect_map();
+            }
+            request
+        });
         let pairs = store.take_pairs(&mut self.to_push, self.page_bytes);
         Some(Envelope { header: Request { to: self.peer.to_string(), page, ..Request::default() }, pairs })
     }
@@ -126,12 +138,10 @@ impl Pass {
             return Err("the page does not follow the previous one".to_owned());
         }
 
-        if self.direction == Direction::Both {
-            let source = |digest: &u64| store.digests.source(*digest).or_else(|| store.digests.former(*digest));
-            let keys = page.wanted.iter().take(MAX_PAGE_KEYS).filter_map(source).map(|source| &source.key);
-            let in_page = keys.filter(|key| page.last.as_deref().is_none_or(|last| ***key <= *last));
-            self.to_push = in_page.cloned().collect();
-        }
+        let offered = std::mem::take(&mut self.offered);
+        let wanted = page.wanted.iter().take(MAX_PAGE_KEYS).filter_map(|digest| offered.get(digest));
+        let in_page = wanted.filter(|key| page.last.as_deref().is_none_or(|last| ***key <= *last));
+        self.to_push = in_page.cloned().collect();
         self.position.keys = self.position.keys.saturating_add(page.keys);
         self.at_end = page.last.is_none();
         self.position.after = page.last.unwrap_or_default();
@@ -140,6 +150,16 @@ impl Pass {
 
     pub(super) fn is_done(&self) -> bool {
         self.at_end && self.to_push.is_empty()
+    }
+
+    /// Returns the lineages at the start, if the pass covers the whole scope and this node has rejected no pair since.
+    pub(super) fn intact_lineages(&self, store: &GossipStore) -> Option<&Lineages> {
+        self.lineages.as_ref().filter(|start| start.rejected == store.rejected())
+    }
+
+    /// Returns `true` if the pass has covered as many keys as the peer had. With fewer, the peer may have restarted.
+    pub(super) const fn covers_summary(&self) -> bool {
+        self.position.keys >= self.summary.keys
     }
 
     /// Returns `true` if this node dropped keys that the peer's higher limits allow. With equal limits, the whole

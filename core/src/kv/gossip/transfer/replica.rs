@@ -5,10 +5,12 @@ mod disk;
 mod doubts;
 mod leave;
 mod repair;
+mod roster;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use self::roster::Check;
 use super::exchange::Exchange;
 use super::failures::Failures;
 use super::message::{Page, Standing, Summary};
@@ -18,6 +20,7 @@ use crate::cold::ColdSort as _;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::report::Report;
+use crate::kv::gossip::durability::roster::{Participant, Storage, Tally};
 use crate::kv::gossip::durability::saved::Saved;
 use crate::kv::gossip::state::peers::{Peer, Repeats, retain_peers};
 use crate::wire::NodeName;
@@ -73,6 +76,8 @@ pub(super) struct PeerCopy {
     pub(super) summary: Summary,
     pub(super) report: Report,
     at: Instant,
+    /// Whether the two copies had the same digests.
+    pub(super) is_equal: bool,
     /// Whether the copies were equal, or a pass has ended since.
     pub(super) merged: bool,
 }
@@ -89,6 +94,24 @@ impl PeerCopy {
     pub(super) fn is_served(&self) -> bool {
         matches!(self.summary.standing(), Standing::Source | Standing::Unchecked)
     }
+
+    pub(super) fn participant(&self, peer: &Peer) -> Participant {
+        let Some(seat) = self.report.seat else {
+            return Participant { stays: !self.summary.leaving, ..by_name(peer) };
+        };
+        Participant {
+            storage: seat.storage(),
+            stays: !self.summary.leaving,
+            kept_running: seat.kept_running,
+            ..by_name(peer)
+        }
+    }
+}
+
+/// Describes a peer of which only its announcement is known.
+pub(super) fn by_name(peer: &Peer) -> Participant {
+    let storage = if peer.durable.is_some() { Storage::UnknownDisk } else { Storage::Memory };
+    Participant { name: peer.name.to_string(), node: peer.node(), storage, stays: true, kept_running: false }
 }
 
 /// The keys that a member had, and that this node has not received in full.
@@ -124,6 +147,14 @@ pub(super) struct Replica {
     pub(super) unreachable: Option<NodeName>,
     /// Whether this node is leaving, and no remaining member is known to have its keys yet.
     pub(super) hands_over: bool,
+    /// Whether this node is leaving, and its peers need none of its broadcasts.
+    pub(super) is_shared: bool,
+    /// The last successful round of this process.
+    check: Option<Check>,
+    /// Whether the roster may have missed this node or a peer since then.
+    pub(super) may_be_missed: bool,
+    /// The result of the last round, if too few members took part.
+    pub(super) shortfall: Option<Tally>,
     /// When a peer last got a page that was not the final one. This node may be unable to connect to that peer.
     pub(super) served_at: Option<Instant>,
     pub(super) saved: Saved,
@@ -151,6 +182,10 @@ impl Replica {
             too_large: None,
             unreachable: None,
             hands_over: false,
+            is_shared: false,
+            check: None,
+            may_be_missed: false,
+            shortfall: None,
             served_at: None,
             saved: Saved::default(),
             exchange: Exchange::default(),
@@ -160,6 +195,11 @@ impl Replica {
             next_repair: now,
             repairs: Repeats::default(),
         }
+    }
+
+    /// Returns `true` if the node serves its copy.
+    pub(super) fn is_served(&self) -> bool {
+        self.standing != Standing::CatchingUp
     }
 
     /// Returns `true` if the replica has work that depends on time.
@@ -263,8 +303,8 @@ impl Replica {
             self.progress_at = now.mono;
         }
 
-        let copy = PeerCopy { summary, report, at: now.mono, merged };
-        self.compare_lineages(now, store, peer, &copy, difference == Some(0));
+        let copy = PeerCopy { summary, report, at: now.mono, is_equal: difference == Some(0), merged };
+        self.compare_lineages(now, store, peer, &copy);
         self.copies.insert(peer.clone(), copy);
     }
 

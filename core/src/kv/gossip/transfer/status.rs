@@ -29,13 +29,16 @@ pub struct ScopeStatus {
     pub incomplete: Option<String>,
     /// What is at risk if the node leaves now.
     pub delays_leave: Option<String>,
+    /// Whether the node is leaving, and the members that transfer pages need none of its broadcasts of the scope.
+    pub is_shared: bool,
 }
 
 impl Replica {
     pub(super) fn status(&self, view: View<'_>, older: Option<&OlderFetch>) -> ScopeStatus {
         if self.standing != Standing::CatchingUp {
             let delays_leave = self.hands_over.then(|| self.leave_risk());
-            return ScopeStatus { incomplete: self.doubt(view), delays_leave, ..ScopeStatus::default() };
+            let incomplete = self.doubt(view);
+            return ScopeStatus { incomplete, delays_leave, is_shared: self.is_shared, ..ScopeStatus::default() };
         }
         let is_stalled =
             self.too_large.is_some() || self.saved.is_stuck() || view.now.mono >= self.progress_at + STALL_TIMEOUT;

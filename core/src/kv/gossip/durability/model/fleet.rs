@@ -151,6 +151,7 @@ impl Node {
             time: Some(self.disk.time),
             kept_since: self.disk.lineage.kept_since,
             members: self.disk.members(),
+            ..Unloaded::default()
         });
         Report { lineage: self.lineage.clone(), unloaded, has_loaded: self.has_loaded, ..Report::default() }
     }
@@ -349,6 +350,7 @@ impl Fleet {
         };
         let counts = |peer: &usize| self.follows(Rule::CountEmptyMembers) || self.nodes[*peer].disk.keys.has_others;
         let evidence = Evidence {
+            is_handed_over: false,
             window_start: if self.follows(Rule::WaitForMembers) { self.now - WINDOW } else { 0 },
             owner: &Owner::default(),
             lineage: &self.nodes[at].lineage,

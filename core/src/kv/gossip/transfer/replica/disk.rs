@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{MAX_ATTEMPTS, Needs, Replica, View};
+use super::{MAX_ATTEMPTS, Needs, Replica, View, by_name};
 use crate::clock::Now;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::lineage::{Lineage, Load};
@@ -13,6 +13,7 @@ use crate::kv::gossip::durability::saved::{Loading, Phase, RejectedRow, Saved};
 use crate::kv::gossip::durability::verdict::{Evidence, Reason, Verdict, Wait, Witness};
 use crate::kv::gossip::durability::{Disk, Primary, Replaced, Selection};
 use crate::kv::gossip::state::doubts::Cause;
+use crate::kv::gossip::state::peers::{Peer, node_checksum};
 use crate::kv::gossip::transfer::message::Standing;
 use crate::kv::gossip::transfer::pass::{Direction, Pass, Position};
 
@@ -103,12 +104,16 @@ impl Replica {
         });
         let is_silent = |peer| !self.copies.contains_key(peer) && view.failed_attempts(peer) < MAX_ATTEMPTS;
         let config = &view.store.config;
+        let members = view.store.peers.iter().filter_map(|peer| peer.durable).chain([disk.node]);
+        let of_peers = self.copies.values().filter_map(|copy| copy.report.unloaded.as_ref()?.writer);
+        let writers = of_peers.chain([node_checksum(&self.saved.record.owner.node)]);
         Evidence {
             window_start: if config.removal_window.is_zero() { 0 } else { config.window_start(view.now) },
             owner: &disk.owner,
             lineage,
             peers: peers.collect(),
-            present: view.store.peers.iter().filter_map(|peer| peer.durable).chain([disk.node]).collect(),
+            present: members.chain(writers).collect(),
+            is_handed_over: self.is_handed_over(view),
             has_silent: view.peers().any(is_silent),
             has_older: view.has_older(),
             is_forced: self.saved.is_forced,
@@ -186,6 +191,7 @@ impl Replica {
 
         // A volume may have been cloned, and the original may still be in use.
         if record.owner.node != disk.owner.node || record.scope != self.scope {
+            record.first_id = Some(record.disk_id());
             record.id = disk.new_id();
             record.scope = self.scope.clone();
         }
@@ -216,24 +222,26 @@ impl Replica {
 
     /// Returns the record to write with the keys as they are now.
     pub(crate) fn record(&mut self, now: Now, store: &GossipStore, disk: &Disk) -> Record {
-        self.saved.record.lineage = self.lineage(now, store);
+        let roster = self.roster_to_save().cloned();
+        self.saved.record.lineage = Lineage { roster, ..self.lineage(now, store) };
         let record = &mut self.saved.record;
+        record.is_handed_over = self.saved.handed_over_at == Some(store.mark());
         record.owner = disk.owner.clone();
         // The earlier limits stay while the disk has rows that were not loaded.
         record.limits.get_or_insert(Limits::of(&store.config));
         record.hold_secs = disk.remaining_hold(now).as_secs();
-        record.has_keys |= store.contents.lock().in_scope(&self.scope, "").next().is_some();
+        record.has_keys |= store.has_keys(&self.scope);
         record.has_keys |= store.contents.lock().keyless.in_scope(&self.scope, "").next().is_some();
         record.was_primary |= disk.primary == Some(Primary::Gossip);
         record.doubts = store.contents.lock().doubts.record.part_for(&self.scope.name);
 
         // Otherwise, stale keys would look current.
         if self.standing != Standing::CatchingUp {
-            let durable = store
-                .peers
-                .iter()
-                .filter_map(|peer| peer.durable.map(|node| DurableMember { name: peer.name.to_string(), node }));
-            record.members = durable.take(MAX_MEMBERS).collect();
+            // A member that is leaving has dropped out of the roster, and no later start must wait for it.
+            let counts =
+                |peer: &&Peer| record.lineage.roster.as_ref().is_none_or(|roster| roster.lists(&by_name(peer)));
+            let member = |peer: &Peer| Some(DurableMember { name: peer.name.to_string(), node: peer.durable? });
+            record.members = store.peers.iter().filter(counts).filter_map(member).take(MAX_MEMBERS).collect();
             record.time = now.unix_secs();
             record.run = self.run;
         }

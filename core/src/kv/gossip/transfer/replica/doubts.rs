@@ -1,5 +1,7 @@
 //! Raises the doubts about outdated disks, and ends those for which this copy is evidence.
 
+use std::collections::BTreeSet;
+
 use super::Replica;
 use crate::clock::Now;
 use crate::kv::gossip::durability::Disk;
@@ -8,11 +10,17 @@ use crate::kv::gossip::state::doubts::{Cause, Copies, Doubt, Run};
 use crate::kv::gossip::transfer::message::Standing;
 
 impl Replica {
-    pub(crate) fn review_doubts(&mut self, now: Now, state: &mut State, disk: Option<&Disk>) {
+    /// `live` has the checksums of the live members that hold values, including this node.
+    pub(crate) fn review_doubts(&mut self, now: Now, state: &mut State, disk: Option<&Disk>, live: &BTreeSet<u32>) {
+        let lacks_members = match self.roster() {
+            Some(roster) => roster.lacks_members(live),
+            None => state.doubts.record.roster.members.iter().any(|node| !live.contains(node)),
+        };
         let name = &self.scope.name;
         let pulled = self.copies.values().filter(|copy| copy.is_pulled());
         self.run = pulled.filter_map(|copy| copy.report.run).fold(self.run, u64::min);
-        state.doubts.runs.insert(name.clone(), Run { id: self.run, has_loaded: self.saved.has_loaded });
+        let run = Run { id: self.run, has_loaded: self.saved.has_loaded, lacks_members, has_peers: live.len() > 1 };
+        state.doubts.runs.insert(name.clone(), run);
 
         for load in std::mem::take(&mut self.exchange.outdated) {
             let doubt = Doubt::new(Cause::Outdated, load.at.saturating_mul(1000), &load.node);

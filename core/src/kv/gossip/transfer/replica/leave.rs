@@ -37,6 +37,7 @@ impl Replica {
         let is_serving = self.served_at.is_some_and(|at| view.since(at) < NEXT_PAGE_TIMEOUT);
         if is_safe || (self.awaited().is_none() && !awaits_summary && !is_serving) {
             self.hands_over = self.exchange.delivery.is_some();
+            self.is_shared = is_safe;
             return Needs::default();
         }
         Needs {

@@ -1,0 +1,93 @@
+//! What this node knows about the roster of one scope.
+
+use std::collections::BTreeSet;
+
+use super::{Replica, View, by_name};
+use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::durability::Disk;
+use crate::kv::gossip::durability::report::Seat;
+use crate::kv::gossip::durability::roster::{Participant, Roster, Storage, Version};
+use crate::kv::gossip::state::peers::Peer;
+use crate::kv::gossip::transfer::own_node;
+use crate::wire::NodeName;
+
+/// The conditions of a successful round. If one of them changes, the node needs another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Check {
+    roster: Version,
+    storage: Storage,
+}
+
+impl Replica {
+    pub(crate) const fn roster(&self) -> Option<&Roster> {
+        self.exchange.lineage.roster.as_ref()
+    }
+
+    /// Returns `true` if the scope has a roster, or needs one.
+    pub(crate) fn is_counted(&self, store: &GossipStore) -> bool {
+        self.is_served() && (self.roster().is_some() || store.has_keys(&self.scope))
+    }
+
+    pub(crate) fn seat(&self, disk: Option<&Disk>) -> Seat {
+        let version = self.exchange.lineage.roster_version();
+        let seat = Seat {
+            disk: self.saved.id().map(|_| self.saved.record.disk_id()),
+            has_failed: disk.is_some_and(|disk| disk.failure.is_some()),
+            ..Seat::default()
+        };
+        let Some((check, roster)) = self.check.zip(version) else { return seat };
+        let is_checked = check == Check { roster, storage: seat.storage() } && !self.may_be_missed;
+        Seat { kept_running: check.roster.founded == roster.founded, is_checked, ..seat }
+    }
+
+    /// Describes this node, whose member has the given name.
+    pub(crate) fn participant(&self, name: &NodeName, disk: Option<&Disk>) -> Participant {
+        let seat = self.seat(disk);
+        Participant {
+            name: name.to_string(),
+            node: own_node(name, disk),
+            storage: seat.storage(),
+            stays: true,
+            kept_running: seat.kept_running,
+        }
+    }
+
+    /// Records that a round of this node has succeeded under the current roster.
+    pub(crate) fn record_check(&mut self, disk: Option<&Disk>) {
+        let storage = self.seat(disk).storage();
+        self.check = self.roster().map(|roster| Check { roster: roster.version, storage });
+        self.may_be_missed = false;
+        self.shortfall = None;
+    }
+
+    /// Handles a peer that has joined or returned. It may not know that it was dropped from the roster meanwhile.
+    pub(crate) fn peer_appeared(&mut self, peer: &Peer) {
+        self.may_be_missed |= self.roster().is_some_and(|roster| roster.omits(&by_name(peer)));
+    }
+
+    /// Records that a round of a peer has succeeded, unless it has missed this node.
+    pub(crate) fn adopt_check(&mut self, name: &NodeName, disk: Option<&Disk>) {
+        if self.roster().is_some_and(|roster| !roster.omits(&self.participant(name, disk))) {
+            self.record_check(disk);
+        }
+    }
+
+    /// Returns the roster that belongs on the disk. Names say nothing about the copies that survive a stop of all nodes,
+    /// so the disk keeps the last roster that had disks.
+    pub(crate) fn roster_to_save(&self) -> Option<&Roster> {
+        self.roster().filter(|roster| roster.counts_disks()).or(self.saved.record.lineage.roster.as_ref())
+    }
+
+    /// Returns `true` if the unloaded disk was handed over, and enough of the disks that have its changes are alive.
+    pub(super) fn is_handed_over(&self, view: View<'_>) -> bool {
+        let record = &self.saved.record;
+        let Some(own) = record.lineage.valid_roster().filter(|_| record.is_handed_over) else { return false };
+        let of_peers = self.copies.values().filter_map(|copy| copy.report.lineage.valid_roster());
+        let latest = of_peers.fold(own, |one, other| if other.version > one.version { other } else { one });
+
+        let copies = view.store.peers.iter().filter_map(|peer| Some((peer, self.copies.get(&peer.name)?)));
+        let seated = copies.filter(|(_, copy)| copy.report.seat.is_some());
+        let participants: Vec<Participant> = seated.map(|(peer, copy)| copy.participant(peer)).collect();
+        latest.continues(own) && latest.tally(&participants, &BTreeSet::new()).is_enough()
+    }
+}

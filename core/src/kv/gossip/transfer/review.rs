@@ -1,0 +1,286 @@
+//! Decides when this node reviews the [rosters](crate::kv::gossip::durability::roster), and reports the result.
+//!
+//! A *review* is a [round](super::round), followed by further ones while there is a [change](super::conclusion) to
+//! announce. An export, a leave and an operator each order one. A node also starts one if it has not been in a successful
+//! round under its roster, or if a member is missing or unlisted. The nodes take turns by name for that, so that
+//! usually one of them does the work and tells the others.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use super::conclusion::Next;
+use super::replica::{Replica, by_name};
+use super::round::{Round, Unreached};
+use super::visit::Effort;
+use super::{BUSY_INTERVAL, Transfers, own_node};
+use crate::backoff::Backoff;
+use crate::clock::Now;
+use crate::kv::codec::Scope;
+use crate::kv::gossip::durability::roster::{Participant, Roster, Tally};
+use crate::kv::gossip::state::legacy_roster::LegacyRoster;
+use crate::kv::gossip::{Contents, GossipStore};
+
+/// The time that a node leaves to each member with a lower name, before it starts a review itself.
+const TURN: Duration = Duration::from_secs(1);
+
+/// The pause after reviews that have not removed their cause.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
+
+/// Maximum number of rounds in a review. Only concurrent changes of the roster need more than two.
+const MAX_ROUNDS: u32 = 8;
+
+/// How long exports must stay refused before that is a problem.
+const BLOCKED_AFTER: Duration = Duration::from_secs(60);
+
+/// Why a review is ordered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// To get every change that the members have.
+    Export,
+    /// To make the live members the roster, even if they are too few.
+    AcceptLoss,
+    /// To take this node out of the roster, and to hand over its disk. Call [`Transfers::leave`] first.
+    Leave,
+}
+
+/// The result of a review.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Reviewed {
+    /// The scopes that the review has covered. The others are catching up.
+    pub scopes: BTreeSet<Scope>,
+    /// Why this node may lack changes, and the remedy.
+    pub refusal: Option<String>,
+    /// A description of each loss that was accepted.
+    pub accepted: Vec<String>,
+    /// Whether this node's values have ever been on another node.
+    pub has_met: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Order {
+    id: u64,
+    purpose: Purpose,
+}
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub(super) struct Review {
+    pub(super) round: Option<Round>,
+    /// The number of rounds of the running review.
+    rounds: u32,
+    /// The orders that the running review serves.
+    serving: Vec<Order>,
+    waiting: Vec<Order>,
+    results: VecDeque<(u64, Reviewed)>,
+    pub(super) accepted: Vec<String>,
+    /// When the next review starts without an order.
+    due: Option<Instant>,
+    /// The number of reviews since there was last no need for one.
+    pub(super) attempts: u32,
+    unreached: Option<Unreached>,
+    refused_since: Option<Instant>,
+    /// When the next step is needed for another reason.
+    wake_at: Option<Instant>,
+    /// Whether the store had values at the last step.
+    pub(super) had_values: bool,
+    /// Whether this node is leaving, and has begun to hand over its disk.
+    pub(super) is_handing_over: bool,
+}
+
+impl Review {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.due.into_iter().chain(self.wake_at).min()
+    }
+
+    pub(super) fn serves(&self, purpose: Purpose) -> bool {
+        self.serving.iter().any(|order| order.purpose == purpose)
+    }
+
+    /// Abandons the running review. Its orders wait for the next one.
+    pub(super) fn interrupt(&mut self) {
+        self.round = None;
+        self.waiting.append(&mut self.serving);
+    }
+
+    /// Forgets all orders, because their callers have lost them.
+    pub(super) fn restart(&mut self) {
+        self.interrupt();
+        self.waiting.clear();
+        self.results.clear();
+    }
+}
+
+impl Transfers {
+    /// Orders a review that begins after this call. [`Transfers::poll_reviewed`] returns its result with this id.
+    pub fn order_review(&mut self, id: u64, purpose: Purpose) {
+        self.has_input = true;
+        self.review.waiting.push(Order { id, purpose });
+    }
+
+    /// Returns the id and the result of the next order that is done.
+    pub fn poll_reviewed(&mut self) -> Option<(u64, Reviewed)> {
+        self.review.results.pop_front()
+    }
+
+    pub(super) fn review_rosters(&mut self, now: Now, store: &mut GossipStore) {
+        self.review.had_values = store.contents.has_values();
+        self.review.unreached.take_if(|unreached| store.peer(&unreached.peer).is_none());
+        while self.review.round.is_some() || self.begin_review(now, store) {
+            self.continue_round(now, store);
+            let Some(round) = self.review.round.take_if(|round| round.is_done(store)) else { break };
+            self.end_round(now, store, &round);
+        }
+        self.retire_legacy_roster(store);
+
+        let is_unsaved = |replica: &Replica| {
+            replica.saved.id().is_some() && replica.roster_to_save() != replica.saved.record.lineage.roster.as_ref()
+        };
+        if let Some(disk) = self.disk.as_mut().filter(|_| self.replicas.values().any(is_unsaved)) {
+            disk.write_soon(now);
+        }
+
+        let is_refused = self.is_refused();
+        let review = &mut self.review;
+        review.refused_since = is_refused.then(|| review.refused_since.unwrap_or(now.mono));
+        review.wake_at = match review.round {
+            Some(_) => Some(now.mono + BUSY_INTERVAL),
+            None => review.refused_since.map(|since| since + BLOCKED_AFTER).filter(|at| *at > now.mono),
+        };
+    }
+
+    /// Starts a review if one is ordered or due. Returns whether it did.
+    fn begin_review(&mut self, now: Now, store: &GossipStore) -> bool {
+        let delay = self.review_delay(store);
+        let review = &mut self.review;
+        if delay.is_none() {
+            review.attempts = 0;
+        }
+        let pause = if review.attempts == 0 { Duration::ZERO } else { RETRY_BACKOFF.delay_after(review.attempts) };
+        let due = delay.map(|delay| now.mono + delay + pause);
+        review.due = due.map(|due| review.due.map_or(due, |earlier| earlier.min(due)));
+        if review.waiting.is_empty() && review.due.is_none_or(|due| now.mono < due) {
+            return false;
+        }
+
+        review.due = None;
+        review.attempts = review.attempts.saturating_add(1);
+        review.rounds = 0;
+        review.serving = std::mem::take(&mut review.waiting);
+        let is_bystander = store.contents.lock().fleet.current.is_bystander;
+        self.begin_round(store, if is_bystander { Effort::Fetch } else { Effort::Exchange });
+
+        // A leaving node without values has nothing to hand over.
+        let is_idle = !self.replicas.values().any(|replica| replica.is_counted(store));
+        let only_leaves = self.review.serving.iter().all(|order| order.purpose == Purpose::Leave);
+        if let Some(round) = self.review.round.as_mut().filter(|_| only_leaves && (is_idle || is_bystander)) {
+            round.scopes.clear();
+        }
+        true
+    }
+
+    /// Returns how long this node leaves a review to the others, or `None` if there is no need for one.
+    fn review_delay(&self, store: &GossipStore) -> Option<Duration> {
+        if self.leaving || store.contents.lock().fleet.current.is_bystander {
+            return None;
+        }
+        let disk = self.disk.as_ref();
+        let mut is_needed = self.is_refused();
+        for replica in self.replicas.values().filter(|replica| replica.is_counted(store)) {
+            let is_checked = replica.seat(disk).is_checked;
+            let roster = replica.roster();
+            if !is_checked && roster.is_some_and(|roster| roster.omits(&replica.participant(&self.name, disk))) {
+                return Some(Duration::ZERO);
+            }
+            is_needed |= !is_checked || roster.is_some_and(|roster| roster.lacks_members(&self.live));
+        }
+        // The first turn belongs to the nodes that join or leave.
+        let turns = 1 + store.peers.iter().filter(|peer| peer.name < self.name).count();
+        is_needed.then(|| TURN * turns as u32)
+    }
+
+    fn end_round(&mut self, now: Now, store: &GossipStore, round: &Round) {
+        self.review.rounds += 1;
+        self.review.unreached = round.unreached(store);
+        let is_last = self.review.rounds >= MAX_ROUNDS;
+        let is_leave = self.review.serves(Purpose::Leave) && round.effort > Effort::Fetch && !round.scopes.is_empty();
+        let effort = match self.conclude(now, store, round, is_last) {
+            _ if is_last => None,
+            Next::Done if !is_leave || round.effort == Effort::HandOver => None,
+            // The first round has brought the deletes that make a node repeat its writes, so a leave needs a second.
+            _ if is_leave => Some(Effort::HandOver),
+            Next::Announce => Some(Effort::Announce),
+            Next::Done | Next::Repeat => Some(round.effort),
+        };
+        match effort {
+            Some(effort) => {
+                self.review.is_handing_over |= is_leave;
+                self.begin_round(store, effort);
+            }
+            None => self.end_review(round),
+        }
+    }
+
+    fn end_review(&mut self, round: &Round) {
+        let is_served = |scope: &&Scope| self.replicas.get(*scope).is_some_and(Replica::is_served);
+        let result = Reviewed {
+            scopes: round.scopes.keys().filter(is_served).cloned().collect(),
+            refusal: self.refusal(),
+            accepted: std::mem::take(&mut self.review.accepted),
+            has_met: self.replicas.values().filter_map(Replica::roster).any(|roster| roster.has_met),
+        };
+        let review = &mut self.review;
+        review.results.extend(review.serving.drain(..).map(|order| (order.id, result.clone())));
+    }
+
+    /// Drops the roster of release 0.1.4 once it is converted, or once a fleet without values has reached most of it.
+    fn retire_legacy_roster(&self, store: &GossipStore) {
+        let has_values = store.contents.has_values();
+        let state = &mut *store.contents.lock();
+        let legacy = &mut state.doubts.record.roster;
+        if legacy.members.is_empty() {
+            return;
+        }
+        let own = Participant { node: own_node(&self.name, self.disk.as_ref()), ..Participant::default() };
+        let live: Vec<Participant> = store.peers.iter().map(by_name).chain([own]).collect();
+        let is_reached = Roster::converting(legacy, 0).tally(&live, &state.fleet.current.former_holders).is_enough();
+        let is_empty = !has_values && self.replicas.values().all(Replica::is_served);
+        if (is_empty && is_reached) || self.replicas.values().any(|replica| replica.roster().is_some()) {
+            *legacy = LegacyRoster::default();
+        }
+    }
+
+    fn shortfalls(&self) -> impl Iterator<Item = (&Scope, &Tally)> {
+        let served = self.replicas.values().filter(|replica| replica.is_served());
+        served.filter_map(|replica| Some((&replica.scope, replica.shortfall.as_ref()?)))
+    }
+
+    /// Returns `true` if there are values, and the last round was not enough to export them.
+    fn is_refused(&self) -> bool {
+        self.review.had_values && (self.review.unreached.is_some() || self.shortfalls().next().is_some())
+    }
+
+    /// Describes the members that the last round lacked, if they were too many.
+    pub(super) fn shortfall(&self) -> Option<String> {
+        self.shortfalls().next().map(|(scope, tally)| tally.describe(&scope.name))
+    }
+
+    fn refusal(&self) -> Option<String> {
+        let Some(shortfall) = self.shortfall() else {
+            return self.review.unreached.as_ref().map(|unreached| unreached.cause.clone());
+        };
+        Some(format!(
+            "{shortfall}. Start or reconnect those members, with their disks. If the disks are gone for good, run \
+             `annulus kv accept-loss`"
+        ))
+    }
+
+    /// Returns the refusal if it has lasted, or if waiting cannot end it.
+    pub(super) fn export_blocked(&self, now: Now, contents: &Contents) -> Option<String> {
+        let has_lasted = self.review.refused_since.is_some_and(|since| since + BLOCKED_AFTER <= now.mono);
+        let is_hopeless = self.shortfalls().any(|(_, tally)| tally.is_hopeless());
+        let state = contents.lock();
+        let applies = !state.fleet.current.lacks_gossip_primary && !state.fleet.current.is_bystander;
+        if applies && (has_lasted || is_hopeless) { self.refusal() } else { None }
+    }
+}

@@ -1,0 +1,288 @@
+//! The part of a round with one peer.
+//!
+//! For each batch of scopes, the node requests summaries, exchanges the keys of the scopes that differ, and then
+//! delivers its lineages. Changes that begin after the summaries may or may not be included.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::failures::RETRY_BACKOFF;
+use super::message::{Delivered, Envelope, MAX_SCOPES, Request, Response};
+use super::pass::{Direction, Lineages, Pass};
+use super::replica::{MAX_ATTEMPTS, Replica, by_name};
+use crate::clock::Now;
+use crate::kv::codec::Scope;
+use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::durability::Disk;
+use crate::kv::gossip::durability::roster::Participant;
+use crate::kv::gossip::state::peers::Peer;
+
+/// A request that takes longer than this to fail is not repeated.
+const QUICK_FAILURE: Duration = Duration::from_secs(1);
+
+/// What the visits of a round do beyond fetching keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Effort {
+    /// Nothing.
+    Fetch,
+    /// Sends the keys that the peer lacks.
+    Exchange,
+    /// Also delivers the roster.
+    Announce,
+    /// Also waits until the peer has saved both.
+    HandOver,
+}
+
+/// A peer's part in the round of one scope.
+#[derive(Clone, Debug)]
+pub(super) struct Attendance {
+    pub(super) participant: Participant,
+    /// Whether the peer waits to hear of a successful round.
+    pub(super) is_unchecked: bool,
+    /// Whether its disk has this node's keys and roster.
+    pub(super) has_saved: bool,
+}
+
+/// See the [module](self).
+#[derive(Debug)]
+pub(super) struct Visit {
+    pub(super) peer: Peer,
+    effort: Effort,
+    /// The scopes that are not done, starting with the current batch.
+    remaining: Vec<Scope>,
+    batch: Batch,
+    request: Option<Attempt>,
+    restarts: u32,
+    /// The scopes that the peer serves, and whose keys this node has got.
+    pub(super) attendance: BTreeMap<Scope, Attendance>,
+    /// Why this node may lack some of the peer's keys.
+    pub(super) error: Option<String>,
+}
+
+/// The progress of the current batch of scopes.
+#[derive(Debug, Default)]
+struct Batch {
+    has_summaries: bool,
+    passes: VecDeque<ScopePass>,
+    deliveries: Vec<Delivered>,
+    attendance: BTreeMap<Scope, Attendance>,
+}
+
+#[derive(Debug)]
+struct ScopePass {
+    scope: Scope,
+    pass: Pass,
+}
+
+/// A request that has no response yet.
+#[derive(Debug)]
+struct Attempt {
+    message: Envelope<Request>,
+    /// `None` while the request waits to be sent.
+    id: Option<u64>,
+    /// When it was sent, or is to be sent.
+    at: Instant,
+    failures: u32,
+}
+
+impl Visit {
+    pub(super) fn new(peer: &Peer, scopes: Vec<Scope>, effort: Effort) -> Self {
+        let mut visit = Self {
+            peer: peer.clone(),
+            effort,
+            remaining: scopes,
+            batch: Batch::default(),
+            request: None,
+            restarts: 0,
+            attendance: BTreeMap::new(),
+            error: None,
+        };
+        // A release without pages cannot take part, and counts while it is alive.
+        if !peer.pages {
+            let attendance = Attendance { participant: by_name(peer), is_unchecked: false, has_saved: false };
+            visit.attendance.extend(visit.remaining.drain(..).map(|scope| (scope, attendance.clone())));
+        }
+        visit
+    }
+
+    pub(super) const fn is_done(&self) -> bool {
+        self.remaining.is_empty()
+    }
+
+    pub(super) fn awaits(&self, id: u64) -> bool {
+        self.request.as_ref().is_some_and(|request| request.id == Some(id))
+    }
+
+    /// Returns the scopes whose summaries the visit is waiting for.
+    pub(super) fn unsummarized(&self) -> Option<&[Scope]> {
+        self.remaining.chunks(MAX_SCOPES).next().filter(|_| !self.batch.has_summaries)
+    }
+
+    /// Passes the next request to `send`, which returns its id. Does nothing if the visit must wait.
+    pub(super) fn proceed(
+        &mut self,
+        now: Instant,
+        store: &mut GossipStore,
+        send: impl FnOnce(Envelope<Request>) -> u64,
+    ) {
+        if self.request.is_none() {
+            self.request =
+                self.next_message(now, store).map(|message| Attempt { message, id: None, at: now, failures: 0 });
+        }
+        if let Some(request) = self.request.as_mut().filter(|request| request.id.is_none() && request.at <= now) {
+            request.id = Some(send(request.message.clone()));
+            request.at = now;
+        }
+    }
+
+    fn next_message(&mut self, now: Instant, store: &mut GossipStore) -> Option<Envelope<Request>> {
+        let mut header = Request { to: self.peer.name.to_string(), ..Request::default() };
+        if let Some(scopes) = self.unsummarized() {
+            header.scopes = scopes.to_vec();
+        } else if let Some(ScopePass { scope, pass }) = self.batch.passes.front_mut() {
+            return pass.next_request(now, store, scope);
+        } else {
+            header.deliveries.clone_from(&self.batch.deliveries);
+            header.must_save = self.effort == Effort::HandOver;
+        }
+        Some(Envelope { header, pairs: Bytes::new() })
+    }
+
+    /// Ends the visit if the peer has not sent its summaries within `patience`.
+    pub(super) fn give_up_after(&mut self, now: Instant, patience: Duration) {
+        if self.unsummarized().is_some() && self.request.as_ref().is_some_and(|request| request.at + patience <= now) {
+            self.fail(format!("{} did not respond in time", self.peer.name));
+        }
+    }
+
+    /// Repeats a request that got no response, or ends the visit.
+    pub(super) fn request_failed(&mut self, now: Instant, error: &str) {
+        let Some(request) = &mut self.request else { return };
+        request.failures += 1;
+        if request.failures < MAX_ATTEMPTS && now < request.at + QUICK_FAILURE {
+            request.id = None;
+            request.at = now + RETRY_BACKOFF.delay_after(request.failures);
+        } else {
+            self.fail(format!("a request to {} failed: {error}", self.peer.name));
+        }
+    }
+
+    /// Handles the result of processing a response. After an error, the batch starts again.
+    pub(super) fn response_handled(&mut self, result: Result<(), String>) {
+        self.request = None;
+        if let Err(error) = result {
+            self.batch = Batch::default();
+            self.restarts += 1;
+            if self.restarts >= MAX_ATTEMPTS {
+                self.fail(format!("the exchange with {} failed: {error}", self.peer.name));
+            }
+        } else if self.batch.passes.is_empty() && self.batch.deliveries.is_empty() {
+            self.attendance.append(&mut std::mem::take(&mut self.batch).attendance);
+            self.remaining.drain(..self.remaining.len().min(MAX_SCOPES));
+        }
+    }
+
+    fn fail(&mut self, error: String) {
+        self.request = None;
+        self.remaining.clear();
+        self.error = Some(error);
+    }
+
+    /// Plans the rest of the batch, once the replicas have received the peer's summaries.
+    pub(super) fn compare(
+        &mut self,
+        now: Now,
+        store: &GossipStore,
+        replicas: &mut BTreeMap<Scope, Replica>,
+        disk: Option<&Disk>,
+    ) {
+        for scope in self.unsummarized().unwrap_or_default().to_vec() {
+            if let Some(replica) = replicas.get_mut(&scope) {
+                self.compare_scope(now, store, replica, disk);
+            }
+        }
+        self.batch.has_summaries = true;
+    }
+
+    fn compare_scope(&mut self, now: Now, store: &GossipStore, replica: &mut Replica, disk: Option<&Disk>) {
+        let ours = replica.lineage(now, store);
+        let Some(copy) = replica.copies.get(&self.peer.name) else { return };
+        let scope = &replica.scope;
+        let report = &copy.report;
+        if report.unloaded.as_ref().is_some_and(|disk| disk.time.is_none() || disk.roster > ours.roster_version()) {
+            self.error = Some(format!("{} has not loaded its disk, which may be newer", self.peer.name));
+        }
+
+        if copy.is_served() {
+            let is_unchecked = report.seat.is_some_and(|seat| !seat.is_checked);
+            let attendance = Attendance { participant: copy.participant(&self.peer), is_unchecked, has_saved: false };
+            self.batch.attendance.insert(scope.clone(), attendance);
+        }
+
+        // A peer that is catching up fetches its keys itself.
+        let sends = copy.is_served() && self.effort >= Effort::Exchange;
+        // The receipt also shows that the peer has rejected none of the keys.
+        if sends && report.seat.is_some() && (self.effort >= Effort::Announce || !copy.is_equal) {
+            self.batch.deliveries.push(Delivered {
+                scope: scope.clone(),
+                lineage: ours.clone(),
+                rejected: report.rejected,
+                is_checked: self.effort >= Effort::Announce
+                    && replica.seat(disk).is_checked
+                    && replica.shortfall.is_none(),
+            });
+        }
+        if !copy.is_equal && (sends || copy.summary.keys > 0) {
+            let direction = if sends { Direction::Both } else { Direction::Pull };
+            let mut pass = Pass::new(now.mono, store, self.peer.name.clone(), copy.summary, direction);
+            pass.lineages = Some(Lineages { ours, theirs: report.clone(), rejected: store.rejected() });
+            self.batch.passes.push_back(ScopePass { scope: scope.clone(), pass });
+        }
+    }
+
+    /// Handles a response that follows the summaries, after its pairs have been merged.
+    pub(super) fn advance(
+        &mut self,
+        now: Instant,
+        store: &GossipStore,
+        replicas: &mut BTreeMap<Scope, Replica>,
+        response: Response,
+    ) -> Result<(), String> {
+        let Some(ScopePass { scope, pass }) = self.batch.passes.front_mut() else {
+            return self.check_receipts(replicas, &response);
+        };
+        pass.advance(now, store, response.page)?;
+        if !pass.is_done() {
+            return Ok(());
+        }
+
+        let start = pass.intact_lineages(store).ok_or("this node has rejected some of its keys")?;
+        if !pass.covers_summary() {
+            return Err("it has lost keys meanwhile".to_owned());
+        }
+        if let Some(replica) = replicas.get_mut(scope) {
+            replica.exchange.lineage.absorb(&start.theirs.lineage);
+        }
+        self.batch.passes.pop_front();
+        Ok(())
+    }
+
+    fn check_receipts(&mut self, replicas: &BTreeMap<Scope, Replica>, response: &Response) -> Result<(), String> {
+        let mut receipts = response.receipts.iter();
+        for delivered in std::mem::take(&mut self.batch.deliveries) {
+            let receipt = receipts.next().ok_or("the response does not match the request")?;
+            let known = replicas.get(&delivered.scope).and_then(|replica| replica.exchange.lineage.roster_version());
+            // That roster may list a node that is about to leave.
+            if receipt.roster > known && self.restarts + 1 < MAX_ATTEMPTS {
+                return Err("its roster has changed meanwhile".to_owned());
+            }
+            if let Some(attendance) = self.batch.attendance.get_mut(&delivered.scope) {
+                attendance.participant.stays &= receipt.is_accepted;
+                attendance.has_saved = receipt.is_accepted && receipt.roster <= known && response.is_saved;
+            }
+        }
+        Ok(())
+    }
+}
