@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod churn_memory;
+
 use std::time::Duration;
 
 use annulus::JSON_PREFIX;

@@ -17,8 +17,9 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
+    /// Adds a node, unless the balancer has one with this number.
     pub(crate) fn add(&self, number: usize, node: &Node) {
-        self.nodes.borrow_mut().insert(number, Arc::new(RwLock::new(node.clone())));
+        self.nodes.borrow_mut().entry(number).or_insert_with(|| Arc::new(RwLock::new(node.clone())));
     }
 
     /// Removes a node, and waits until its requests have their responses.

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::panic::catch_unwind;
 
+use annulus::testing::Cluster;
 use annulus_core::test_support::seeds::replayed;
 use anyhow::Result;
 use parking_lot::Mutex;
 
+use crate::oracle::Oracle;
 use crate::world::World;
 
 /// The result of one seed.
@@ -21,18 +23,30 @@ impl Outcome {
     /// Prints a line if the seed has failed, and its history if it is the only one that runs.
     pub(crate) fn report(world: &World, result: &Result<()>) -> Self {
         let setup = world.setup;
-        let oracle = world.oracle.lock();
-        if replayed().is_some_and(|seeds| seeds.count() == 1) {
-            println!("{setup:?}\n{}", oracle.report());
+        if is_only_seed() {
+            println!("{setup:?}");
+        }
+        let name = format!("seed {} ({} to {}, {:?})", setup.seed, setup.old, setup.new, setup.method);
+        Self::report_run(&name, &world.oracle.lock(), &world.fleet.cluster, result)
+    }
+
+    /// Like [`Outcome::report`], for any cluster.
+    pub(crate) fn report_run(name: &str, oracle: &Oracle, cluster: &Cluster, result: &Result<()>) -> Self {
+        if is_only_seed() {
+            println!("{}", oracle.report());
         }
         if let Err(error) = result {
-            println!("seed {} ({} to {}, {:?}): {error}", setup.seed, setup.old, setup.new, setup.method);
+            println!("{name}: {error}");
         }
 
         let mut counts = oracle.counts.clone();
-        counts.insert("virtual seconds".into(), world.fleet.cluster.elapsed().as_secs() as usize);
+        counts.insert("virtual seconds".into(), cluster.elapsed().as_secs() as usize);
         Self { passed: result.is_ok(), counts }
     }
+}
+
+fn is_only_seed() -> bool {
+    replayed().is_some_and(|seeds| seeds.count() == 1)
 }
 
 #[derive(Default)]

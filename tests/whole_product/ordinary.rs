@@ -7,6 +7,8 @@
 //! right value. The [`checks`] require that value from every node, every store in use and every export. They have no
 //! exemptions, and must not get any.
 //!
+//! [`scaling`] runs the same clients on a fleet that changes its size, its names and its volumes.
+//!
 //! `ANNULUS_SEED` and `ANNULUS_KEY` work as in the test of the whole product.
 
 mod checks;
@@ -15,6 +17,7 @@ mod ledger;
 mod plan;
 mod regressions;
 mod requests;
+mod scaling;
 mod team;
 
 use self::plan::{Plan, Scale};

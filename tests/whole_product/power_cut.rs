@@ -6,11 +6,12 @@
 //!
 //! The downgrade is simulated, by nodes with no disk and no removal window.
 //!
-//! One more incident may follow: a restore from a backup and then an old volume, full disks, or a disk that peers
-//! repair. All nodes must report the same doubts, also after a deploy, and export only if there are none.
+//! One more incident may follow: a restore from a backup and then an old volume, full disks, a disk that peers
+//! repair, or the loss of most volumes. All nodes must report the same doubts, also after a deploy, and export only if there are none.
 
 mod doubts;
 mod ledger;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -65,6 +66,15 @@ enum Fate {
     FromBeforeRollback,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Roster {
+    Whole,
+    /// Some disks are gone. Whether they are too many depends on which ones counted when the power failed.
+    Thinned,
+    /// Half or more are gone, so exports must fail.
+    Lost,
+}
+
 struct PowerCut<'a> {
     world: &'a mut World,
     /// The slots of all nodes, in a random order.
@@ -73,8 +83,8 @@ struct PowerCut<'a> {
     ledger: Ledger,
     /// The disks that have missed a break in the removal window.
     outdated: Vec<Disk>,
-    /// Whether most nodes or disks were lost, and the operator has not accepted that yet. Exports may then fail.
-    lacks_majority: bool,
+    /// What has become of the disks that count, since the operator last accepted a loss.
+    roster: Roster,
     round: u32,
 }
 
@@ -95,7 +105,7 @@ pub(crate) fn run(world: &mut World, mut nodes: BTreeMap<usize, Identity>) -> Re
         slots,
         ledger: Ledger::default(),
         outdated: Vec::new(),
-        lacks_majority: false,
+        roster: Roster::Whole,
         round: 0,
     };
     let result = if uses_gossip { cut.in_gossip() } else { cut.beside_a_server() };
@@ -121,7 +131,9 @@ impl PowerCut<'_> {
             self.settle()?;
         }
 
-        self.lacks_majority = self.world.oracle.lock().counts.get("restart: new id") >= Some(&2);
+        if self.world.oracle.lock().counts.get("restart: new id") >= Some(&2) {
+            self.roster = Roster::Thinned;
+        }
         self.expect_doubts(&[])?;
         self.accept_doubts()?;
         let mut old = self.images()?;
@@ -197,6 +209,7 @@ impl PowerCut<'_> {
     fn recover(&mut self, old: &BTreeMap<usize, Image>, last: &BTreeMap<usize, Image>) -> Result<()> {
         let mut surviving = Vec::new();
         let mut damaged = Vec::new();
+        let mut are_intact = true;
         for (index, slot) in self.slots.clone().into_iter().enumerate() {
             let fate = match index {
                 0 => Fate::Intact,
@@ -205,6 +218,7 @@ impl PowerCut<'_> {
             };
             self.world.note(format!("the next disk is that of {}", last[&slot].disk.node));
             self.record(&format!("a disk is {fate:?}"));
+            are_intact &= fate == Fate::Intact;
             surviving.extend(self.apply(fate, &old[&slot], &last[&slot])?);
             damaged.extend((fate == Fate::Damaged).then(|| last[&slot].path.display().to_string()));
         }
@@ -220,7 +234,11 @@ impl PowerCut<'_> {
             self.slots.iter().for_each(|slot| self.cluster().skew(*slot, 0));
             self.cluster().advance(2 * RECOVERY);
         }
-        self.lacks_majority = 2 * surviving.len() <= NODES;
+        self.roster = match surviving.len() {
+            _ if are_intact => Roster::Whole,
+            1 => Roster::Lost,
+            _ => Roster::Thinned,
+        };
         self.check(surviving)?;
 
         damaged.sort();

@@ -25,6 +25,7 @@ mod mixed;
 mod neighbours;
 mod processes;
 mod replay;
+mod scaling;
 mod suspended;
 mod upgrade;
 mod writer;

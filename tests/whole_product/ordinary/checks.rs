@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use super::ledger::Ledger;
 use super::requests::{self, Contents};
 use crate::fleet::NODES;
+use crate::oracle::Oracle;
 use crate::values::Entries;
 use crate::world::World;
 
@@ -88,24 +89,32 @@ impl Checks<'_> {
 
     /// Compares a copy with the ledger. Reading the copy began at `began`.
     fn compare(&self, reader: &str, contents: &Contents, began: Duration) -> Result<()> {
-        let ledger = self.ledger.borrow();
-        let no_entries = Entries::new();
-        let found = |key: &String| contents.get(key).unwrap_or(&no_entries);
-        let checked = ledger.settled(began).count();
-        let wrong = Vec::from_iter(ledger.settled(began).filter(|(key, expected)| found(key) != *expected));
-
-        self.world.tell(|journal| {
-            *journal.counts.entry("checks of a key".into()).or_default() += checked;
-            if let Some((key, expected)) = wrong.first() {
-                let share = format!("{} of {checked} keys are wrong", wrong.len());
-                journal.fail(key, &format!("{reader} has {:?} instead of {expected:?}; {share}", found(key)));
-            }
-            journal.verdict()
-        })
+        self.world.tell(|journal| compare(journal, &self.ledger.borrow(), reader, contents, began))
     }
 
     fn ask<T: 'static>(&mut self, number: usize, request: impl Future<Output = Result<T>> + 'static) -> Result<T> {
         let response = self.world.ask(number, request)?.context("the request panicked")?;
         response.map_err(|error| anyhow::anyhow!("a request to node-{number} failed in a healthy fleet: {error:#}"))
     }
+}
+
+/// Compares a copy with the keys that had settled at `time`.
+pub(super) fn compare(
+    journal: &mut Oracle,
+    ledger: &Ledger,
+    reader: &str,
+    contents: &Contents,
+    time: Duration,
+) -> Result<()> {
+    let no_entries = Entries::new();
+    let found = |key: &String| contents.get(key).unwrap_or(&no_entries);
+    let checked = ledger.settled(time).count();
+    let wrong = Vec::from_iter(ledger.settled(time).filter(|(key, expected)| found(key) != *expected));
+
+    *journal.counts.entry("checks of a key".into()).or_default() += checked;
+    if let Some((key, expected)) = wrong.first() {
+        let share = format!("{} of {checked} keys are wrong", wrong.len());
+        journal.fail(key, &format!("{reader} has {:?} instead of {expected:?}; {share}", found(key)));
+    }
+    journal.verdict()
 }

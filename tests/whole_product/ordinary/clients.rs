@@ -20,7 +20,6 @@ use super::requests::{self, KEYS_PER_IMPORT, RAW, RECORDS};
 use crate::balancer::{Balancer, Route};
 use crate::oracle::SharedOracle;
 use crate::values::{REGISTER, SET, TYPES, is_plain};
-use crate::world::World;
 
 /// The time that a request takes to reach its node. Without it, two changes could have the same timestamp.
 const REQUEST_LATENCY: Duration = Duration::from_millis(1);
@@ -48,13 +47,13 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub(super) fn new(world: &mut World, text_length: usize) -> Self {
+    pub(super) fn new(balancer: Balancer, journal: SharedOracle, seed: u64, text_length: usize) -> Self {
         Self {
             ledger: RefCell::default(),
             should_stop: Cell::new(false),
-            balancer: world.balancer.clone(),
-            journal: world.oracle.clone(),
-            rng: RefCell::new(StdRng::seed_from_u64(world.rng.random())),
+            balancer,
+            journal,
+            rng: RefCell::new(StdRng::seed_from_u64(seed)),
             last_number: Cell::new(USUAL_NUMBER),
             text_length,
         }
@@ -152,12 +151,7 @@ impl Clients {
         for (key, change) in changes {
             self.journal.lock().note(key, format!("{} on {} begins {change:?}", node.id(), node.primary_store()));
         }
-        let mut result = request(node).await;
-        if result.as_ref().is_err_and(requests::was_interrupted) {
-            self.journal.lock().count("imports that were repeated");
-            result = request(node).await;
-        }
-        result.with_context(|| node.id().to_owned())?;
+        request(node).await.with_context(|| node.id().to_owned())?;
 
         let mut journal = self.journal.lock();
         for (key, change) in changes {

@@ -33,7 +33,8 @@ impl Team {
         let mut world = World::start(setup);
         // The counts start with a row for each exemption of the oracle, which this test does not use.
         world.oracle.lock().counts.clear();
-        let clients = Rc::new(Clients::new(&mut world, text_length));
+        let clients =
+            Rc::new(Clients::new(world.balancer.clone(), world.oracle.clone(), world.rng.random(), text_length));
         Self { clients, stores_in_use: vec![setup.old], client_tasks: Vec::new(), background_work: Vec::new(), world }
     }
 

@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use rand::RngExt as _;
 use reqwest::Method;
 
-use super::{Image, PowerCut};
+use super::{Image, PowerCut, Roster};
 use crate::SECOND;
 use crate::fleet::Persistence;
 use crate::history::{Change, RECOVERY, TRANSIT};
@@ -24,10 +24,11 @@ impl PowerCut<'_> {
     pub(super) fn incident(&mut self) -> Result<()> {
         self.accept_doubts()?;
         self.write(Change::Put("first".to_owned(), 1));
-        match self.world.rng.random_range(0..4) {
+        match self.world.rng.random_range(0..5) {
             0 => self.rebuild()?,
             1 => self.fill_disks()?,
             2 => self.lose_one_disk()?,
+            3 => self.lose_most_volumes()?,
             _ => return Ok(()),
         }
         self.accept_doubts()
@@ -63,6 +64,8 @@ impl PowerCut<'_> {
         self.world.fleet.cluster.restart(absent);
         self.running.push(absent);
         self.cluster().advance(2 * RECOVERY);
+        // The old volume knows that the two lost ones counted.
+        self.roster = Roster::Lost;
         self.expect_doubts(&[ProblemCode::DiskOutdated])
     }
 
@@ -110,16 +113,16 @@ impl PowerCut<'_> {
     /// Checks that the doubts outlast a deploy, and that one command ends them on all nodes.
     pub(super) fn accept_doubts(&mut self) -> Result<()> {
         let doubts = Vec::from_iter(self.doubts()?);
-        if doubts.is_empty() && !self.lacks_majority {
+        if doubts.is_empty() && self.roster == Roster::Whole {
             return Ok(());
         }
-        if !doubts.is_empty() {
+        if !doubts.is_empty() || self.roster == Roster::Lost {
             self.record("a deploy under doubt");
             self.roll_out(Persistence::Durable);
             self.expect_doubts(&doubts)?;
         }
         self.cluster().run(self.first().skip_catch_up());
-        self.lacks_majority = false;
+        self.roster = Roster::Whole;
         self.cluster().advance(SECOND);
         self.expect_doubts(&[])
     }
@@ -135,7 +138,8 @@ impl PowerCut<'_> {
         for node in self.nodes() {
             ensure!(codes_of(node) == codes, "{} reports {:?} instead of {codes:?}", node.id(), codes_of(node));
             match self.export(node) {
-                Err(_) if self.lacks_majority => {}
+                Err(_) if self.roster == Roster::Thinned => {}
+                _ if self.roster == Roster::Lost => self.expect_refusal(node)?,
                 export if codes.is_empty() => drop(export?),
                 export => ensure!(export.is_err(), "{} exports beside {codes:?}", node.id()),
             }
@@ -143,13 +147,13 @@ impl PowerCut<'_> {
         Ok(codes)
     }
 
-    fn export(&self, node: &Node) -> Result<String> {
+    pub(super) fn export(&self, node: &Node) -> Result<String> {
         let (status, body) = self.cluster().run(page(node, "/api/v1/export"));
         ensure!(status == 200 && body.contains("\"sha256\""), "the export of {} failed: {body}", node.id());
         Ok(body)
     }
 
-    fn write(&self, change: Change) {
+    pub(super) fn write(&self, change: Change) {
         self.cluster().run(self.world.client(self.running[0]).write(KEY, change));
         self.cluster().advance(TRANSIT);
     }
