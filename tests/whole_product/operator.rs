@@ -238,8 +238,12 @@ pub(crate) fn guide(world: &mut World, mut order: GuideOrder) -> Result<()> {
         }
         let node = world.node(leader).clone();
         let status = world.fleet.cluster.run(node.guide_status()).unwrap();
-        let rests = status.epoch.is_some_and(|epoch| epoch.step == Step::Rest && epoch.stage == order.goal);
+        let rests = status.epoch.as_ref().is_some_and(|epoch| epoch.step == Step::Rest && epoch.stage == order.goal);
         if !rests && !status.leads && world.now() >= next_order {
+            let reason = status.epoch.map(|epoch| epoch.reason).unwrap_or_default();
+            if world.setup.subject == Subject::OrdinaryOperation && reason.starts_with("timed out") {
+                bail!("a step of a healthy fleet {reason}");
+            }
             let order = order.clone();
             let answer = world.ask(leader, async move { node.guide(order).await })?;
             world.note(format!("node-{leader} answers the order with {answer:?}"));

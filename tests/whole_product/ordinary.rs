@@ -45,6 +45,12 @@ mod slow {
         batch::check(0..6, |seed| run(seed, Scale::Large));
     }
 
+    /// In this seed, the canary needs minutes to copy 3,200 keys to the old store after its flip.
+    #[test]
+    fn a_canary_is_not_rolled_back_while_it_copies_the_values() {
+        assert!(run(9, Scale::Large).passed);
+    }
+
     #[test]
     fn a_seed_of_ordinary_operation_replays_exactly() {
         crate::replay::check(|seed| assert!(run(seed, Scale::Small).passed));

@@ -199,10 +199,13 @@ impl StepTimers {
             self.unhealthy_since = None;
         }
         // Every flip starts a new backfill and store comparison, which keep their gates closed for a while. Ignore
-        // these two blockers when judging a canary's health, until the commit timeout has passed without progress.
+        // these blockers when judging a canary's health, until the commit timeout has passed without progress.
         let settles = now.saturating_duration_since(self.progressed) <= patience.commit;
-        let is_expected =
-            |why: &Objection| matches!(why, Objection::BackfillRuns { .. } | Objection::NotCompared { .. });
+        let is_expected = |why: &Objection| match why {
+            Objection::BackfillRuns { .. } | Objection::NotCompared { .. } => true,
+            Objection::SizesUnknown { error, .. } => error.is_none() || keys_done(why).is_some(),
+            _ => false,
+        };
         let is_healthy =
             |ack: &Ack| is_there(ack) && ack.blocking_gates(latest).all(|(_, why)| settles && is_expected(why));
         let all_healthy = acks.iter().all(|ack| ack.is_some_and(is_healthy));
