@@ -91,8 +91,8 @@ impl Gossip {
             self.shared.report_disks(&self.transfers.disk_status(now, &self.shared.contents));
             self.shared.catch_up.publish(&self.shared.events, self.transfers.registered(), status);
             self.send_requests(ctx);
-            while let Some((id, result)) = self.transfers.poll_reviewed() {
-                self.reviews.complete(id, result);
+            while let Some(result) = self.transfers.poll_reviewed() {
+                self.reviews.complete(result.id, result);
             }
         }
         if let Some(sending) = sending {

@@ -95,7 +95,7 @@ pub(crate) enum KvCommand {
     ///
     /// Ends the problems disk_outdated, disk_set_aside and values_lost on all nodes and for good. If too few of the
     /// disks that last held the values are present (export_blocked), the live members take their place. Changes that
-    /// only the missing disks had are then lost, and exports succeed without them.
+    /// only the missing disks had are then lost, including deletes, and exports succeed without them.
     #[command(after_help = "Example:\n  annulus kv accept-loss")]
     AcceptLoss,
     /// Write a backup of the application's values to standard output.

@@ -260,7 +260,7 @@ problem_codes! {
             Confirmed changes may be missing. If too many members have returned without their disks, the problem \
             appears at once.",
         remedy: "Start or reconnect the members that the message names, with their disks. If the disks are gone for \
-            good, restore the missing values, and run `annulus kv accept-loss`.",
+            good, restore missing values, remove those that have returned, and run `annulus kv accept-loss`.",
         alert: "AnnulusExportBlocked",
     }
     FleetOnOtherStore = "fleet_on_other_store" {

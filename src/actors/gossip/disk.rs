@@ -85,7 +85,7 @@ impl GossipShared {
         let Some(path) = self.disk.get().map(|link| link.path.display()) else { return Vec::new() };
         let status = self.disk_status.lock();
         let unchecked = status.unchecked.as_ref().map(|reason| {
-            notices::DISK_UNCHECKED.with(format!("The values that this node serves from {path} may be old: {reason}."))
+            notices::DISK_UNCHECKED.with(format!("The values in {path} may be old or incomplete, because {reason}."))
         });
         let replaced = status.replaced.iter().map(|text| notices::DISK_REPLACED.with(format!("In {path}, {text}.")));
         replaced.chain(unchecked).collect()

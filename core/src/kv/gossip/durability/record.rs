@@ -50,8 +50,8 @@ pub struct Record {
     /// The copy's first id, if `id` has changed since.
     #[prost(fixed64, optional, tag = "14")]
     pub(crate) first_id: Option<u64>,
-    /// Whether the node has left, and enough disks of the saved roster have saved all its changes. Earlier releases drop
-    /// this field when they write the record.
+    /// Whether the node has left, and enough disks of the saved roster have saved all its changes. Earlier releases
+    /// drop this field when they write the record.
     #[prost(bool, tag = "15")]
     pub(crate) is_handed_over: bool,
 }

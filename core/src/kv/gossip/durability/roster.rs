@@ -1,11 +1,11 @@
 //! The disks that count for a scope. An export is complete only if more than half of them take part.
 //!
-//! The roster is a part of the [`Lineage`](super::lineage::Lineage). A copy therefore adopts a roster only together with
-//! its sender's keys, and a disk saves both in one batch. Only a [round](crate::kv::gossip::transfer) with more than half
-//! of the roster may change it, so a minority never becomes a majority by waiting or by growing.
+//! The roster is a part of the [`Lineage`](super::lineage::Lineage). A copy therefore adopts a roster only together
+//! with its sender's keys, and a disk saves both in one batch. Only a [round](crate::kv::gossip::transfer) with more
+//! than half of the roster may change it, so a minority never becomes a majority by waiting or by growing.
 //!
 //! For example, the disks A, B and C count. C is killed, and a round of A and B drops it. If A and B then lose their
-//! volumes and C returns, it is one of the three disks that it knows, and cannot export.
+//! volumes and C returns, C is only one of the three disks in its own roster, and cannot export.
 //!
 //! A fleet without disks counts names. So does a fleet for its members of earlier releases, which do not identify their
 //! disks.

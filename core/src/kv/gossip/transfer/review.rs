@@ -47,6 +47,8 @@ pub enum Purpose {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Reviewed {
+    /// The id of the order.
+    pub id: u64,
     /// The scopes that the review has covered. The others are catching up.
     pub scopes: BTreeSet<Scope>,
     /// Why this node may lack changes, and the remedy.
@@ -72,7 +74,7 @@ pub(super) struct Review {
     /// The orders that the running review serves.
     serving: Vec<Order>,
     waiting: Vec<Order>,
-    results: VecDeque<(u64, Reviewed)>,
+    results: VecDeque<Reviewed>,
     pub(super) accepted: Vec<String>,
     /// When the next review starts without an order.
     due: Option<Instant>,
@@ -118,8 +120,8 @@ impl Transfers {
         self.review.waiting.push(Order { id, purpose });
     }
 
-    /// Returns the id and the result of the next order that is done.
-    pub fn poll_reviewed(&mut self) -> Option<(u64, Reviewed)> {
+    /// Returns the result of the next order that is done.
+    pub fn poll_reviewed(&mut self) -> Option<Reviewed> {
         self.review.results.pop_front()
     }
 
@@ -224,13 +226,14 @@ impl Transfers {
     fn end_review(&mut self, round: &Round) {
         let is_served = |scope: &&Scope| self.replicas.get(*scope).is_some_and(Replica::is_served);
         let result = Reviewed {
+            id: 0,
             scopes: round.scopes.keys().filter(is_served).cloned().collect(),
             refusal: self.refusal(),
             accepted: std::mem::take(&mut self.review.accepted),
             has_met: self.replicas.values().filter_map(Replica::roster).any(|roster| roster.has_met),
         };
         let review = &mut self.review;
-        review.results.extend(review.serving.drain(..).map(|order| (order.id, result.clone())));
+        review.results.extend(review.serving.drain(..).map(|order| Reviewed { id: order.id, ..result.clone() }));
     }
 
     /// Drops the roster of release 0.1.4 once it is converted, or once a fleet without values has reached most of it.
@@ -266,13 +269,14 @@ impl Transfers {
     }
 
     fn refusal(&self) -> Option<String> {
-        let Some(shortfall) = self.shortfall() else {
-            return self.review.unreached.as_ref().map(|unreached| unreached.cause.clone());
-        };
-        Some(format!(
-            "{shortfall}. Start or reconnect those members, with their disks. If the disks are gone for good, run \
-             `annulus kv accept-loss`"
-        ))
+        if let Some(shortfall) = self.shortfall() {
+            return Some(format!(
+                "{shortfall}. Start or reconnect those members, with their disks. If the disks are gone for good, \
+                 restore missing values, remove those that have returned, and run `annulus kv accept-loss`"
+            ));
+        }
+        let cause = &self.review.unreached.as_ref()?.cause;
+        Some(format!("{cause}. If that member has just failed or is starting, try again in half a minute"))
     }
 
     /// Returns the refusal if it has lasted, or if waiting cannot end it.
