@@ -1,12 +1,16 @@
 //! A fleet does not grow with the number of members that have come and gone.
 
+#![allow(clippy::unwrap_used)]
+
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use annulus::JSON_PREFIX;
+use annulus::kv::Value;
 use annulus::testing::{Cluster, RING};
 use annulus_core::test_support::seeds::repetitions;
+use annulus_testkit::checks::json_map::Map;
 use annulus_testkit::faults::device::SimulatedDevice;
 use annulus_testkit::metric_value;
 
@@ -61,8 +65,11 @@ fn visit(cluster: &mut Cluster, starts_next: bool) {
     let slots = STEADY_NODES..STEADY_NODES + VISITORS;
     let data_dirs = Vec::from_iter(slots.clone().map(|slot| cluster.node(slot).config().node.data_dir.clone()));
     for slot in slots.clone() {
-        cluster.run(cluster.node(slot).store().delete(&format!("{JSON_PREFIX}deleted"))).unwrap();
-        super::write(cluster, &format!("{JSON_PREFIX}kept"), 0);
+        let node = cluster.node(slot);
+        let mut map = Map::new();
+        map.insert(node.now(), "v", node.id().into());
+        cluster.run(node.store().join(&format!("{JSON_PREFIX}kept"), Value::new(map))).unwrap();
+        cluster.run(node.store().delete(&format!("{JSON_PREFIX}deleted"))).unwrap();
     }
     cluster.advance(Duration::from_secs(2));
 

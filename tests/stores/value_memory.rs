@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod churn_memory;
-
 use std::time::Duration;
 
 use annulus::JSON_PREFIX;
