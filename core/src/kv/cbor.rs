@@ -19,8 +19,8 @@ pub use self::records::RecordCodec;
 use self::source::OnFailure;
 use super::codec::{Codec, CodecError};
 use super::pair::MAX_VALUE_LEN;
-use super::types::lww_map::LwwMap;
 use super::types::lww_map::json_map::EncodedMap;
+use super::types::lww_map::{LATEST_MICROS, LwwMap};
 use super::value::{Mergeable, Value};
 
 /// A codec that encodes values of type `T` as CBOR.
@@ -79,16 +79,16 @@ impl<T: Mergeable> CborCodec<T> {
     }
 }
 
+fn is_json<T: Mergeable>() -> bool {
+    TypeId::of::<T>() == TypeId::of::<LwwMap<serde_json::Value>>()
+}
+
 /// Decodes an application's value.
 fn decode_value<T>(bytes: &[u8], on_failure: OnFailure) -> serde_cbor::Result<Value>
 where
     T: Mergeable + Serialize + DeserializeOwned,
 {
-    if TypeId::of::<T>() == TypeId::of::<LwwMap<serde_json::Value>>() {
-        decode_json(bytes, on_failure)
-    } else {
-        decode_losslessly::<T, T>(bytes, on_failure)
-    }
+    if is_json::<T>() { decode_json(bytes, on_failure) } else { decode_losslessly::<T, T>(bytes, on_failure) }
 }
 
 fn decode_json(bytes: &[u8], on_failure: OnFailure) -> serde_cbor::Result<Value> {
@@ -113,6 +113,21 @@ where
     }
 }
 
+fn is_packable_json(bytes: &[u8]) -> bool {
+    is_packable::<EncodedMap, LwwMap<serde_json::Value>>(bytes)
+}
+
+/// Drops the entries that a merge would not store as live ones, and checks that this leaves the same encoding.
+fn is_packable<Form, T>(bytes: &[u8]) -> bool
+where
+    Form: DeserializeOwned + Into<T>,
+    T: Mergeable + Serialize,
+{
+    let Ok(mut value) = serde_cbor::from_slice::<Form>(bytes).map(Form::into) else { return false };
+    let has_stamps = value.retain_stamps(&mut |stamp| stamp < LATEST_MICROS);
+    has_stamps && value.remove_tombstones(None) == 0 && !value.is_empty() && sink::encodes_to(&value, bytes)
+}
+
 impl<T: Mergeable + Serialize + DeserializeOwned> Codec for CborCodec<T> {
     fn id(&self) -> &str {
         &self.id
@@ -132,6 +147,10 @@ impl<T: Mergeable + Serialize + DeserializeOwned> Codec for CborCodec<T> {
 
     fn decode_partly(&self, bytes: &[u8], _: Option<&Value>) -> Result<Value, CodecError> {
         self.decode_with(bytes, |bytes| decode_value::<T>(bytes, OnFailure::Keep))
+    }
+
+    fn is_packable(&self, bytes: &[u8]) -> bool {
+        if is_json::<T>() { is_packable_json(bytes) } else { is_packable::<T, T>(bytes) }
     }
 
     fn empty(&self) -> Option<Value> {

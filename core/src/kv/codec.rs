@@ -60,6 +60,15 @@ pub trait Codec: Send + Sync + 'static {
         }
     }
 
+    /// Returns `true` if a new key may keep `bytes` without a merge: they are exactly the encoding of a last-writer-wins
+    /// value with only live, valid entries, and need no admission. Only the built-in codec implements this, and it may
+    /// change.
+    #[doc(hidden)]
+    fn is_packable(&self, bytes: &[u8]) -> bool {
+        let _ = bytes;
+        false
+    }
+
     /// Returns an empty value. If a key is deleted before this node knows its value, the gossip store keeps the empty
     /// value in its place. The default is `None`, in which case such a delete is propagated only while the removal
     /// window is in force.
@@ -261,7 +270,11 @@ impl Codecs {
         let name = name.to_owned();
         let codec = Some(codec);
         let faults = self.faults.clone();
-        let route = Route { covers, name: name.clone(), id, goes_first, known_to_others, apart, label, faults, codec };
+        let holds_values = !goes_first && !Scope::is_internal(&id);
+        let is_key = covers == KeyScope::Key;
+        let scope = holds_values.then(|| Arc::new(Scope { name: name.clone(), is_key, codec: id.clone() }));
+        let route =
+            Route { covers, name: name.clone(), scope, id, goes_first, known_to_others, apart, label, faults, codec };
         let route = Arc::new(route);
         let name = name.as_str();
         let is_replaced = |known: &Route| (known.covers, known.name.as_str()) == (covers, name);

@@ -38,13 +38,12 @@ mod spread;
 mod state;
 pub mod transfer;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use self::merge::combine;
+use self::merge::commit::Committed;
 pub use self::merge::recreation::MergingPeers;
-use self::merge::write::Committed;
 pub use self::message::{GossipConfig, GossipStats, Input, KeyInfo, LeftOut, LocalState, Output};
 use self::repair::compact::ComparisonSchedule;
 use self::repair::digests::Digests;
@@ -52,15 +51,16 @@ use self::repair::fallback::Fallback;
 pub use self::spread::confirm::{Claim, Discarded};
 use self::spread::duplicates::DuplicateFilter;
 pub use self::spread::push_pull::IncomingState;
+use self::spread::repetition::Repetition;
 pub use self::state::Contents;
 pub use self::state::fleet::Fleet;
 pub use self::state::history::{MessageWay, RecordedMessage, RecordedMessages};
 pub use self::state::ledger::ShortWindow;
 pub use self::state::peers::Peer;
-use self::state::slot::Slot;
+pub(super) use self::state::slot::Slot;
 use self::state::stored::Stored;
 pub use self::state::tombstone_counts::TombstoneCount;
-use super::codec::{Codecs, KeyCodec, Route};
+use super::codec::{Codecs, KeyCodec};
 use super::pair;
 use super::store::{CasAction, CasOutcome, Entry, StoreError, StoreKind};
 use super::value::Value;
@@ -84,8 +84,7 @@ pub struct GossipStore {
     merging_peers: MergingPeers,
     /// Whether keys are being read from the disk. Comparisons would find only those keys, at a high cost.
     is_loading: bool,
-    /// Whether the pair being merged is a row from the disk, which needs neither admission nor room.
-    trusts_row: bool,
+    repetition: Repetition,
 }
 
 impl GossipStore {
@@ -115,8 +114,9 @@ impl GossipStore {
             full_encoding_needed: true,
             merging_peers: MergingPeers::None,
             is_loading: false,
-            trusts_row: false,
+            repetition: Repetition::default(),
         };
+        store.contents.lock().entries.clear_digests();
         let known: Vec<_> =
             store.contents.lock().entries.iter().map(|(key, slot)| (key.clone(), slot.clone())).collect();
         for (key, slot) in known {
@@ -159,6 +159,7 @@ impl GossipStore {
             }
             Input::Tick => {
                 self.sweep(now);
+                self.continue_repetition(now);
                 self.check_reply(now.mono);
                 self.compare_if_due(now);
             }
@@ -168,7 +169,12 @@ impl GossipStore {
 
     /// Returns the next output. After every input and operation, call this until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.contents.lock().outputs.pop_front()
+        let mut state = self.contents.lock();
+        let output = state.outputs.pop_front();
+        let _ended = state.in_progress.take_if(|_| output.is_none());
+        // The earlier value is dropped after the lock, because that runs application code.
+        drop(state);
+        output
     }
 
     /// Returns when to send the next [`Input::Tick`], which expires tombstones and deleted keys and starts comparisons
@@ -176,7 +182,7 @@ impl GossipStore {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let sweep = self.contents.lock().next_sweep;
-        [sweep, self.comparison.at, self.fallback.reply_due].into_iter().flatten().min()
+        [sweep, self.comparison.at, self.fallback.reply_due, self.repetition.due].into_iter().flatten().min()
     }
 
     /// Returns the current entry, or `None` if the key is missing or deleted.
@@ -259,23 +265,16 @@ impl GossipStore {
     /// since the last push/pull.
     #[must_use]
     pub fn describe(&self) -> Vec<KeyInfo> {
-        let sizes: BTreeMap<_, _> =
-            self.encoded_entries(|_| true).into_iter().map(|(key, bytes)| (key, bytes.len())).collect();
-        let state = self.contents.lock();
-        let info = |(key, slot): (&Arc<str>, &Slot)| KeyInfo {
-            key: key.to_string(),
+        let slots: Vec<Slot> = self.contents.lock().entries.iter().map(|(_, slot)| slot.clone()).collect();
+        let info = |slot: Slot| KeyInfo {
+            key: slot.name().to_string(),
             codec: slot.route().id.clone(),
             version: slot.version(),
             deleted: slot.liveness().deleted,
             update_time_millis: slot.liveness().millis,
-            size: sizes.get(key).copied().unwrap_or_default(),
+            size: self.shared_pair(slot.name()).map_or(0, |pair| pair.size()),
         };
-        state.entries.iter().map(info).collect()
-    }
-
-    /// Returns `true` if values of this codec are sent only to Annulus members.
-    fn is_annulus_only(&self, route: &Route) -> bool {
-        !self.config.own_types_to_all && !route.known_to_others
+        slots.into_iter().map(info).collect()
     }
 
     /// Validates a key that is about to be written and returns its codec.

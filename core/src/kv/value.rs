@@ -1,6 +1,5 @@
 //! Mergeable values, and the type-erased form that stores use.
 
-mod encoded;
 mod erased;
 
 use std::any::TypeId;
@@ -8,8 +7,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-pub(crate) use self::encoded::EncodedValue;
 use self::erased::{Erased, Guarded, typed};
+use super::gossip::Slot;
 use super::panic_guard::{Label, Panicked};
 use super::undecodable::Undecodable;
 use crate::clock::Now;
@@ -113,7 +112,8 @@ pub struct Value(Form);
 #[derive(Clone)]
 enum Form {
     Decoded(Arc<dyn Erased>),
-    Encoded(Arc<EncodedValue>),
+    /// A packed key of the gossip store.
+    Encoded(Slot),
 }
 
 /// The error for two values of different types under one key.
@@ -154,7 +154,7 @@ impl Value {
     }
 
     /// Returns a value that is decoded when it is first used.
-    pub(super) const fn encoded(value: Arc<EncodedValue>) -> Self {
+    pub(super) const fn encoded(value: Slot) -> Self {
         Self(Form::Encoded(value))
     }
 

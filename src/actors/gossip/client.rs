@@ -39,7 +39,7 @@ const CAS_ATTEMPTS: u32 = 100;
 /// Maximum backoff after repeated conflicts.
 const MAX_CAS_BACKOFF: Duration = Duration::from_millis(50);
 
-/// A handle to the gossip store. Reads are served from the published values. A write is merged in the caller's task,
+/// A handle to the gossip store. Reads are served from its shared contents. A write is merged in the caller's task,
 /// which then waits until the membership actor has passed the update to the transport.
 ///
 /// Writes wait for the first join attempt to finish, so that they build on the cluster's state. Reads whose results are
@@ -127,6 +127,7 @@ impl GossipClient {
         self.caught_up(Keys::One(key)).await?;
         let Written { outcome, sending, expires } = self.shared.write(|store, now| {
             self.shared.check_takes_changes(key)?;
+            store.prepare_retry(now, key);
             operation(store, now)
         });
         if expires {
@@ -198,15 +199,20 @@ impl Store for GossipClient {
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
         if self.must_wait(Keys::One(key)) {
             let key = key.to_owned();
-            return Box::pin(async move { self.caught_up(Keys::One(&key)).await.map(|()| self.shared.hub.get(&key)) });
+            return Box::pin(
+                async move { self.caught_up(Keys::One(&key)).await.map(|()| self.shared.contents.read(&key)) },
+            );
         }
-        let entry = self.shared.hub.get(key);
+        let entry = self.shared.contents.read(key);
         Box::pin(std::future::ready(Ok(entry)))
     }
 
     fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
         let prefix = prefix.to_owned();
-        Box::pin(async move { self.caught_up(Keys::Prefix(&prefix)).await.map(|()| self.shared.hub.list(&prefix)) })
+        Box::pin(async move {
+            self.caught_up(Keys::Prefix(&prefix)).await?;
+            Ok(self.shared.contents.read_under(&prefix).map(|(key, _)| key.to_string()).collect())
+        })
     }
 
     fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {

@@ -88,8 +88,8 @@ impl GossipShared {
             catch_up: CatchUp::new(codecs.clone()),
             codecs,
             contents: store.contents(),
+            hub: Arc::new(WatchHub::new(store.contents(), notifying)),
             store: Mutex::new(store),
-            hub: Arc::new(WatchHub::new(notifying)),
             confirmations: Confirmations::new(events.env().now()),
             events,
             broadcasts,
@@ -146,13 +146,13 @@ impl GossipShared {
         let now = self.now();
         let mut store = self.store();
         let deadline = store.next_deadline();
-        let outcome = operation(&mut store, now);
         // If an earlier write could not be sent, its caller may be retrying it now. That write is already applied
         // locally, so the retry produces nothing to send. Rebroadcast the unsent updates, so that this write succeeds
         // only if they are sent too.
         if self.unsent.swap(false, Ordering::Relaxed) {
-            store.rebroadcast_own(now);
+            store.rebroadcast_unsent(now);
         }
+        let outcome = operation(&mut store, now);
         Written { outcome, sending: self.publish(&mut store), expires: store.next_deadline() != deadline }
     }
 
@@ -173,10 +173,6 @@ impl GossipShared {
             match output {
                 // Publish each key once per batch.
                 Output::Changed { key, entry } => _ = changed.insert(key, entry),
-                Output::Refreshed { key, entry } => match changed.get_mut(&key) {
-                    Some(unpublished) => *unpublished = Some(entry),
-                    None => self.hub.refresh(key, entry),
-                },
                 Output::NoRoom { key, reason } => report::store_full(&self.events, &key, &reason),
                 Output::Refused { key, refused, ahead } => {
                     for id in ahead {
@@ -292,7 +288,7 @@ mod tests {
                 store.join(now, "flags", &Value::new(map)).unwrap();
             }
         });
-        let published = shared.hub.get("flags").unwrap().value;
+        let published = shared.contents.read("flags").unwrap().value;
         assert_eq!((shared.hub.skipped()[""], published.downcast_ref::<LwwMap<u8>>().unwrap().iter().count()), (1, 3));
     }
 }

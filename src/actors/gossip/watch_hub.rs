@@ -1,13 +1,17 @@
-//! The gossip store's published values and their watchers.
+//! The watchers of the gossip store.
 //!
-//! The gossip actor publishes here. Readers and watchers never wait for the actor and are unaffected by its restarts. A
-//! watcher has one slot per key, so a slow watcher skips intermediate values but always gets the latest. Changes that a
-//! slow prefix watcher skips are counted; dskit would lose them.
+//! Watchers never wait for the gossip actor and are unaffected by its restarts. A watcher has one slot per key, so a
+//! slow watcher skips intermediate values but always gets the latest. Changes that a slow prefix watcher skips are
+//! counted; dskit would lose them.
+//!
+//! A change is readable before it is published here. A watch makes its first read and registers under the hub's lock, so
+//! it misses no change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use annulus_core::kv::gossip::Contents;
 use annulus_core::kv::{Entry, KeyChange, Watch};
 use futures_util::stream;
 use parking_lot::Mutex;
@@ -34,15 +38,14 @@ impl Default for NotifyConfig {
     }
 }
 
-#[derive(Default)]
 pub(crate) struct WatchHub {
+    contents: Contents,
     notifying: NotifyConfig,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    values: BTreeMap<Arc<str>, Entry>,
     /// Watchers of single keys, indexed by key so that a change touches only the affected ones.
     by_key: BTreeMap<String, Vec<Weak<Watcher>>>,
     /// Watchers of prefixes, indexed by prefix.
@@ -65,8 +68,8 @@ impl State {
     }
 
     /// Notifies the watchers of a key of its current value.
-    fn notify(&mut self, key: Arc<str>) {
-        let change = KeyChange { entry: self.values.get(&key).cloned(), key, fresh: true };
+    fn notify(&mut self, key: Arc<str>, entry: Option<Entry>) {
+        let change = KeyChange { key, entry, fresh: true };
         let Self { by_key, by_prefix, skipped, .. } = self;
         offer(by_key, &change.key, &change);
         let mut count = |prefix: &str, behind: u64| {
@@ -116,6 +119,8 @@ struct Watcher {
     changed: Notify,
     /// Number of pending changes at which this watcher counts as too slow.
     buffer: usize,
+    /// The latest version in the first read. All keys share one sequence, so that read covers all earlier changes.
+    first_version: u64,
 }
 
 #[derive(Default)]
@@ -132,6 +137,9 @@ struct Slots {
 impl Watcher {
     /// Queues a change and returns whether the watcher is keeping up.
     fn offer(&self, change: KeyChange) -> bool {
+        if change.entry.as_ref().is_some_and(|entry| entry.version <= self.first_version) {
+            return true;
+        }
         let mut slots = self.slots.lock();
         let keeps_up = slots.waiting < self.buffer;
         let changes = slots.pending.get(&change.key).map_or(0, |(_, changes)| *changes) + usize::from(keeps_up);
@@ -170,8 +178,8 @@ impl Watcher {
 }
 
 impl WatchHub {
-    pub(crate) fn new(notifying: NotifyConfig) -> Self {
-        Self { notifying, state: Mutex::default() }
+    pub(crate) fn new(contents: Contents, notifying: NotifyConfig) -> Self {
+        Self { contents, notifying, state: Mutex::default() }
     }
 
     /// Returns the interval at which [`flush`](Self::flush) must be called, or `None` if notifications are immediate.
@@ -179,42 +187,23 @@ impl WatchHub {
         Some(self.notifying.interval).filter(|interval| !interval.is_zero())
     }
 
-    /// Returns the published value of a key.
-    pub(crate) fn get(&self, key: &str) -> Option<Entry> {
-        self.lock().values.get(key).cloned()
-    }
-
-    /// Returns all published keys with the prefix, in order.
-    pub(crate) fn list(&self, prefix: &str) -> Vec<String> {
-        let state = self.lock();
-        let from = (std::ops::Bound::Included(prefix), std::ops::Bound::Unbounded);
-        let keys = state.values.range::<str, _>(from).map(|(key, _)| key.to_string());
-        keys.take_while(|key| key.starts_with(prefix)).collect()
-    }
-
     /// Publishes a value, or a deletion if `entry` is `None`.
     pub(crate) fn publish(&self, key: Arc<str>, entry: Option<Entry>) {
         let mut state = self.lock();
-        match entry {
-            Some(entry) => state.values.insert(key.clone(), entry),
-            None => state.values.remove(&key),
-        };
         if self.notifying.interval.is_zero() {
-            state.notify(key);
+            state.notify(key, entry);
         } else {
             state.unnotified.insert(key);
         }
     }
 
-    /// Publishes a value without notifying its watchers.
-    pub(crate) fn refresh(&self, key: Arc<str>, entry: Entry) {
-        let _replaced = self.lock().values.insert(key, entry);
-    }
-
     /// Sends all batched notifications.
     pub(crate) fn flush(&self) {
         let mut state = self.lock();
-        std::mem::take(&mut state.unnotified).into_iter().for_each(|key| state.notify(key));
+        for key in std::mem::take(&mut state.unnotified) {
+            let entry = self.contents.read(&key);
+            state.notify(key, entry);
+        }
     }
 
     /// Returns the number of keys with a batched notification.
@@ -231,7 +220,7 @@ impl WatchHub {
     /// Watches one key, beginning with its current value.
     pub(crate) fn watch_key(&self, key: &str) -> Watch {
         let mut state = self.lock();
-        let first = KeyChange { key: key.into(), entry: state.values.get(key).cloned(), fresh: true };
+        let first = KeyChange { key: key.into(), entry: self.contents.read(key), fresh: true };
         let closed = state.closed;
         state.prune_watchers();
         watch(state.by_key.entry(key.to_owned()).or_default(), vec![first], closed, usize::MAX)
@@ -240,9 +229,8 @@ impl WatchHub {
     /// Watches all keys below a prefix, beginning with their current values.
     pub(crate) fn watch_prefix(&self, prefix: &str) -> Watch {
         let mut state = self.lock();
-        let from = (std::ops::Bound::Included(prefix), std::ops::Bound::Unbounded);
-        let below = state.values.range::<str, _>(from).take_while(|(key, _)| key.starts_with(prefix));
-        let first = below.map(|(key, entry)| KeyChange { key: key.clone(), entry: Some(entry.clone()), fresh: true });
+        let first =
+            self.contents.read_under(prefix).map(|(key, entry)| KeyChange { key, entry: Some(entry), fresh: true });
         let first = first.collect();
         let closed = state.closed;
         state.prune_watchers();
@@ -272,10 +260,11 @@ impl WatchHub {
 
 /// Adds a watcher that first receives `first`. These initial values do not count as changes.
 fn watch(watchers: &mut Vec<Weak<Watcher>>, first: Vec<KeyChange>, closed: bool, buffer: usize) -> Watch {
+    let first_version = first.iter().filter_map(|change| Some(change.entry.as_ref()?.version)).max().unwrap_or(0);
     let order = first.iter().map(|change| change.key.clone()).collect();
     let pending = first.into_iter().map(|change| (change.key.clone(), (change, 0))).collect();
     let slots = Mutex::new(Slots { pending, order, ..Slots::default() });
-    let watcher = Arc::new(Watcher { slots, changed: Notify::new(), buffer });
+    let watcher = Arc::new(Watcher { slots, changed: Notify::new(), buffer, first_version });
     if closed {
         watcher.close();
     } else {

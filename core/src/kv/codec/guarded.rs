@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Codec, CodecError};
+use super::{Codec, CodecError, Scope};
 use crate::clock::Now;
 use crate::kv::admission::{Admitted, Known};
 use crate::kv::heartbeat_tracker::HeartbeatTracker;
@@ -14,10 +14,12 @@ pub(crate) struct Route {
     pub(super) covers: KeyScope,
     /// A whole key or a prefix.
     pub(super) name: String,
+    /// Set if the keys hold an application's values.
+    pub(in crate::kv) scope: Option<Arc<Scope>>,
     /// The codec's id. Cached at registration, so that codec lookups run no application code.
     pub(in crate::kv) id: String,
     /// Cached at registration.
-    pub(super) goes_first: bool,
+    pub(in crate::kv) goes_first: bool,
     /// Cached at registration.
     pub(in crate::kv) known_to_others: bool,
     /// Whether the key exists only in gossip.
@@ -73,6 +75,11 @@ impl KeyCodec {
         value
     }
 
+    /// Like [`Codec::is_packable`], but returns a panic as an error.
+    pub(in crate::kv) fn check_packable(&self, bytes: &[u8]) -> Result<bool, Panicked> {
+        self.run("decode", |codec| codec.is_packable(bytes))
+    }
+
     /// Like [`Codec::admit`], but returns a panic as an error, so that it can be distinguished from a refusal.
     pub(in crate::kv) fn try_admit(&self, incoming: Value, known: Known<'_>, now: Now) -> Result<Admitted, Panicked> {
         let admitted = self.run("admit", |codec| codec.admit(incoming, known, now))?;
@@ -105,6 +112,10 @@ impl Codec for KeyCodec {
 
     fn decode_partly(&self, bytes: &[u8], stored: Option<&Value>) -> Result<Value, CodecError> {
         self.call("decode", |codec| codec.decode_partly(bytes, stored)).map(|value| self.labelled(value))
+    }
+
+    fn is_packable(&self, bytes: &[u8]) -> bool {
+        self.check_packable(bytes).unwrap_or(false)
     }
 
     fn empty(&self) -> Option<Value> {

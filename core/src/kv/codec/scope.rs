@@ -1,5 +1,8 @@
 //! The registrations that hold an application's values, as opposed to Annulus's own records.
 
+use std::ops::Bound;
+use std::sync::Arc;
+
 use prost::Message;
 
 use super::guarded::{KeyScope, Route};
@@ -36,6 +39,11 @@ impl Scope {
         codecs.route(key)?.scope()
     }
 
+    /// Like [`Scope::of_key`], without copying the scope.
+    pub(in crate::kv) fn shared_by(codecs: &Codecs, key: &str) -> Option<Arc<Self>> {
+        codecs.route(key)?.scope.clone()
+    }
+
     /// Returns the scopes that a listing of `prefix` depends on. Annulus lists its own records by their registered
     /// names, and those listings depend on none.
     #[must_use]
@@ -66,6 +74,16 @@ impl Scope {
         candidates.find(|route| route.matches(&self.name))?.scope().filter(|local| local.codec == self.codec)
     }
 
+    /// Returns `true` if every key of `other` belongs to this scope.
+    pub(in crate::kv) fn includes(&self, other: &Self) -> bool {
+        (other.is_key || !self.is_key) && self.contains(&other.name, &other.codec)
+    }
+
+    /// Returns the lower bound of the scope's keys that follow `after`.
+    pub(in crate::kv) fn start_after<'a>(&'a self, after: &'a str) -> Bound<&'a str> {
+        if after < self.name.as_str() { Bound::Included(&self.name) } else { Bound::Excluded(after) }
+    }
+
     /// Returns `true` if a value with this key and codec id belongs to the scope.
     pub(in crate::kv) fn contains(&self, key: &str, codec: &str) -> bool {
         codec == self.codec && if self.is_key { key == self.name } else { key.starts_with(&self.name) }
@@ -74,12 +92,11 @@ impl Scope {
 
 impl Route {
     pub(in crate::kv) fn holds_values(&self) -> bool {
-        !self.goes_first && !Scope::is_internal(&self.id)
+        self.scope.is_some()
     }
 
     fn scope(&self) -> Option<Scope> {
-        let is_key = self.covers == KeyScope::Key;
-        self.holds_values().then(|| Scope { name: self.name.clone(), is_key, codec: self.id.clone() })
+        self.scope.as_deref().cloned()
     }
 }
 

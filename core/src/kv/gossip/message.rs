@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::kv::admission::Refused;
+use crate::kv::codec::Route;
 use crate::kv::store::Entry;
 use crate::wire::compact::Outbound;
 use crate::wire::message::{NodeName, UserBroadcast};
@@ -61,6 +62,11 @@ impl GossipConfig {
     /// Returns the limit on all values, including the [reserve](RESERVED_BYTES).
     pub(crate) const fn max_bytes_with_reserve(&self) -> usize {
         self.max_bytes.saturating_add(RESERVED_BYTES)
+    }
+
+    /// Returns `true` if values of this codec are sent only to Annulus members.
+    pub(crate) const fn is_annulus_only(&self, route: &Route) -> bool {
+        !self.own_types_to_all && !route.known_to_others
     }
 
     /// Returns the size of a transfer's first page, which even a slow link carries in time.
@@ -145,14 +151,6 @@ pub enum Output {
         change: crate::kv::Value,
         /// The time of the delete or removal, in microseconds since the Unix epoch.
         removed_at: i64,
-    },
-    /// A key was packed, or has gained only tombstones of entries that it did not have. Readers need its new state, but
-    /// watchers do not.
-    Refreshed {
-        /// The key.
-        key: Arc<str>,
-        /// Its new state.
-        entry: Entry,
     },
     /// This node has stored tombstones that no write has returned as its delta.
     Amended {

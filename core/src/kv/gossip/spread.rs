@@ -6,3 +6,4 @@ pub(super) mod confirm;
 pub(super) mod duplicates;
 pub(super) mod push_pull;
 mod readable_copy;
+pub(super) mod repetition;

@@ -5,15 +5,16 @@ pub(super) mod fate;
 pub(super) mod fleet;
 pub(super) mod history;
 pub(super) mod journal;
-mod key_table;
+pub(super) mod key_table;
 pub(super) mod keyless;
 pub(super) mod ledger;
 pub(super) mod legacy_roster;
 pub(super) mod liveness;
 mod occupancy;
-mod packed;
+pub(super) mod packed;
 pub(super) mod peers;
 mod purged_deletes;
+mod reads;
 pub(super) mod retained;
 pub(super) mod slot;
 pub(super) mod stored;
@@ -22,11 +23,9 @@ mod unknown_keys;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::doubts::Doubts;
@@ -38,13 +37,13 @@ use self::key_table::KeyTable;
 use self::keyless::KeylessTable;
 use self::ledger::Ledger;
 use self::purged_deletes::PurgedDeletes;
+use self::reads::InProgress;
 use self::slot::Slot;
 use self::stored::Stored;
 use self::tombstone_counts::{TombstoneCount, TombstoneCounts};
 use self::unknown_keys::UnknownKeys;
 use super::{GossipStats, Output};
 use crate::kv::admission::Refused;
-use crate::kv::codec::Scope;
 use crate::kv::value::Value;
 
 /// A live handle to all data of a gossip store. Cheap to clone.
@@ -72,8 +71,22 @@ impl Contents {
 
     /// Returns a copy of a key's state.
     pub(crate) fn lookup(&self, key: &str) -> Option<Stored> {
-        let slot = self.lock().entries.get(key)?.clone();
-        Some(slot.into_stored(key))
+        self.slot(key).as_ref().map(Slot::to_stored)
+    }
+
+    pub(crate) fn slot(&self, key: &str) -> Option<Slot> {
+        self.lock().entries.get(key).cloned()
+    }
+
+    /// Returns a key's current `slot` with a cached encoding, and records its exact size. A stored value should always
+    /// encode. If one does not, this returns `None`, so that other keys are unaffected.
+    pub(crate) fn with_encoding(&self, slot: Slot) -> Option<Slot> {
+        let Some(stored) = slot.open().filter(|stored| stored.encoded.is_none()) else { return Some(slot) };
+        let encoding = stored.encode().ok()?;
+        let size_bound = encoding.value.len();
+        let next = Slot::opened(slot.name().clone(), Stored { encoded: Some(encoding), size_bound, ..stored.clone() });
+        self.lock().put(&next);
+        Some(next)
     }
 
     /// Returns the version of a key, even a deleted one, or 0 if the key is unknown.
@@ -159,13 +172,23 @@ impl fmt::Debug for Contents {
     }
 }
 
-/// The source of a change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
-    Local,
-    Remote,
-    /// A remote change that is not rebroadcast.
-    RemoteQuiet,
+/// How the store treats a change, depending on where it was made.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Origin {
+    pub(crate) is_local: bool,
+    /// Whether the change is not broadcast.
+    pub(crate) is_quiet: bool,
+    /// Whether the change needs neither admission nor room, because it is from this node's disk.
+    pub(crate) is_trusted: bool,
+}
+
+impl Origin {
+    pub(crate) const PEER: Self = Self { is_local: false, is_quiet: false, is_trusted: false };
+    pub(crate) const LOCAL: Self = Self { is_local: true, ..Self::PEER };
+
+    pub(crate) const fn quiet(self) -> Self {
+        Self { is_quiet: true, ..self }
+    }
 }
 
 /// The data behind [`Contents`].
@@ -173,6 +196,7 @@ pub(crate) enum Origin {
 pub(crate) struct State {
     pub(crate) entries: KeyTable,
     pub(crate) keyless: KeylessTable,
+    pub(crate) in_progress: Option<InProgress>,
     /// The sum of `size_bound` over all entries.
     pub(crate) bytes: usize,
     /// The part of the entries that rings and Annulus's own records take.
@@ -192,6 +216,8 @@ pub(crate) struct State {
     pub(crate) fates: BTreeMap<Arc<str>, Fate>,
     /// How often a delete has discarded later changes, which their writers then repeat.
     pub(crate) crossings: u64,
+    /// Local changes up to this time may have failed to be sent, and were not all repeated.
+    pub(crate) unsent_until: Option<Instant>,
     pub(crate) doubts: Doubts,
     /// Set if the node has a disk.
     pub(crate) journal: Option<Journal>,
@@ -241,8 +267,10 @@ impl Usage {
 impl State {
     /// Stores an entry and returns the old one. Drop the old entry only after releasing the lock, because dropping it
     /// runs application code.
-    pub(crate) fn put(&mut self, key: &Arc<str>, slot: Slot) -> Option<Slot> {
-        let old = self.entries.get(key);
+    pub(crate) fn put(&mut self, slot: &Slot) -> Option<Slot> {
+        let key = slot.name();
+        let replaced = self.entries.insert(slot);
+        let old = replaced.as_ref();
         let was_settled = old.is_none_or(Slot::is_settled);
         if let Some(journal) = &mut self.journal
             && old.is_none_or(|old| old.version() != slot.version() || old.horizon() != slot.horizon())
@@ -256,19 +284,20 @@ impl State {
         }
 
         self.bytes = self.bytes.saturating_add(slot.size_bound());
-        self.internal.add(&slot);
-        self.ledger.add(key, &slot);
-        if slot.is_settled() {
+        self.internal.add(slot);
+        self.ledger.add(key, slot);
+        if slot.is_settled() && !was_settled {
             self.unsettled.remove(key);
-        } else if was_settled {
+        } else if was_settled && !slot.is_settled() {
             self.unsettled.insert(key.clone());
         }
-        self.entries.insert(key, slot)
+        replaced
     }
 
     /// Removes a deleted key and returns its entry. Drop it after releasing the lock.
     pub(crate) fn purge(&mut self, key: &str) -> Option<Slot> {
-        let (key, old) = self.entries.remove_entry(key)?;
+        let old = self.entries.remove(key)?;
+        let key = old.name().clone();
         self.bytes = self.bytes.saturating_sub(old.size_bound());
         self.internal.remove(&old);
         self.tombstones.purged(&key, old.tombstones());
@@ -281,36 +310,9 @@ impl State {
         Some(old)
     }
 
-    /// Iterates in order over the keys of `scope` that follow `after`.
-    pub(crate) fn in_scope<'a>(
-        &'a self,
-        scope: &'a Scope,
-        after: &'a str,
-    ) -> impl Iterator<Item = (&'a Arc<str>, &'a Slot)> {
-        let name = scope.name.as_str();
-        let start = if after < name { Bound::Included(name) } else { Bound::Excluded(after) };
-        self.entries
-            .range::<str, _>((start, Bound::Unbounded))
-            .take_while(move |(key, _)| key.starts_with(name))
-            .filter(|(key, slot)| scope.contains(key, &slot.route().id))
-    }
-
     /// Brings the next sweep forward to `at`.
     pub(crate) fn sweep_by(&mut self, at: Option<Instant>) {
         self.next_sweep = self.next_sweep.into_iter().chain(at).min();
-    }
-
-    /// Caches a key's encoding and records its exact size.
-    pub(crate) fn encoded(&mut self, key: &str, pair: Bytes, size: usize) {
-        let Some(slot) = self.entries.get_mut(key) else { return };
-        self.internal.remove(slot);
-        if let Slot::Open(stored) = slot {
-            let open = Arc::make_mut(stored);
-            self.bytes = self.bytes.saturating_sub(open.size_bound).saturating_add(size);
-            open.encoded = Some(pair);
-            open.size_bound = size;
-        }
-        self.internal.add(slot);
     }
 }
 

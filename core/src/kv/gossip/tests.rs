@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+mod bulk;
 mod changing_types;
 #[cfg(test)]
 pub(super) mod compact_protocol;
@@ -17,6 +18,7 @@ pub(super) mod panics;
 mod recreation;
 mod removal_histories;
 mod removals;
+mod repetition;
 mod withdrawals;
 
 use std::time::Duration;
@@ -82,7 +84,7 @@ fn outputs(store: &mut GossipStore) -> (Vec<UserBroadcast>, Vec<(String, Option<
             Output::Broadcast(broadcast) => broadcasts.push(broadcast),
             Output::Changed { key, entry } => changed.push((key.to_string(), entry.map(|entry| entry.version))),
             Output::Refused { .. } => panic!("these values have no admission rules"),
-            Output::DatedAhead { .. } | Output::NoRoom { .. } | Output::Refreshed { .. } | Output::Amended { .. } => {}
+            Output::DatedAhead { .. } | Output::NoRoom { .. } | Output::Amended { .. } => {}
             Output::Discarded { .. } => {}
             _ => panic!("an unnamed store sends no compact messages"),
         }

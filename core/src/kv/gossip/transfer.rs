@@ -437,7 +437,7 @@ impl Transfers {
 
     fn begin_repairs(&mut self, now: Instant, store: &mut GossipStore) {
         if self.next_periodic.take_if(|due| *due <= now).is_some() {
-            store.request_transfer(None);
+            store.fallback.request_transfer(&store.peers, None);
         }
         if store.config.node.is_none() && !store.config.push_pull_interval.is_zero() {
             self.next_periodic.get_or_insert(now + store.config.push_pull_interval);

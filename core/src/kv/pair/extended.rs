@@ -47,7 +47,9 @@ impl ExtendedPair {
     /// Like [`KeyValuePair::from_bytes`]. A field of another type under the same tag is skipped.
     pub(crate) fn from_bytes(bytes: Bytes) -> Result<Self, PairError> {
         let pair = KeyValuePair::from_bytes(bytes.clone())?;
-        Ok(Self { pair, added: Extension::decode(bytes).unwrap_or_default() })
+        let has_more = bytes.len() > pair.encoded_len();
+        let added = if has_more { Extension::decode(bytes).ok() } else { None };
+        Ok(Self { pair, added: added.unwrap_or_default() })
     }
 
     /// Returns the pair of a key that the node does not know: a delete without a time, which no release applies.
@@ -61,8 +63,13 @@ impl ExtendedPair {
         self.deleted && self.update_time_millis == 0
     }
 
+    /// Returns the length of [`ExtendedPair::to_bytes`].
+    pub(crate) fn size(&self) -> usize {
+        self.pair.encoded_len() + self.added.encoded_len()
+    }
+
     pub(crate) fn to_bytes(&self) -> Bytes {
-        let mut bytes = Vec::with_capacity(self.pair.encoded_len() + self.added.encoded_len());
+        let mut bytes = Vec::with_capacity(self.size());
         // Encoding fails only in a buffer that cannot grow.
         let _ = self.pair.encode(&mut bytes);
         let _ = self.added.encode(&mut bytes);

@@ -24,7 +24,7 @@ pub const LWW_MAP_CODEC: &str = "annulus.lwwmap";
 
 /// The year 2500, in microseconds since the Unix epoch. A later timestamp indicates corruption, and would win over
 /// every real write.
-const LATEST_MICROS: i64 = 16_725_225_600_000_000;
+pub(crate) const LATEST_MICROS: i64 = 16_725_225_600_000_000;
 
 /// A map from names to values in which the latest write of each entry wins.
 ///

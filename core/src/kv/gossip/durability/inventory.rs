@@ -124,7 +124,7 @@ impl Inventory {
 
         // A client may have deleted the keys since this process started.
         let is_evidence = |key: Liveness| key.millis < self.boundary(holding) || key.deleted || key.cutoff > 0;
-        state.in_scope(scope, "").any(|(_, slot)| is_evidence(slot.liveness()))
+        state.entries.in_scope(scope, "").any(|(_, slot)| is_evidence(slot.liveness()))
     }
 
     /// Returns the time before which a key is from an earlier process, even if the clock has been set back.

@@ -8,10 +8,10 @@ use super::record::Limits;
 use super::task::Row;
 use crate::clock::Now;
 use crate::kv::codec::{Route, Scope};
-use crate::kv::gossip::state::Origin;
+use crate::kv::gossip::merge::outcome::{Limit, Outcome, Rejection, Source};
 use crate::kv::gossip::state::journal::Journal;
 use crate::kv::gossip::state::liveness::Liveness;
-use crate::kv::gossip::{Claim, GossipStore, MessageWay};
+use crate::kv::gossip::{Claim, GossipStore};
 use crate::kv::pair::ExtendedPair;
 use crate::wire::NodeName;
 use crate::wire::compact::{Compact, CompactMessage};
@@ -41,7 +41,7 @@ impl GossipStore {
     /// Builds a message that asks a peer to save the current state of the claimed key on its disk.
     #[must_use]
     pub fn save_request(&self, from: NodeName, claim: &Claim, id: u64) -> Option<Bytes> {
-        let pairs = claim.pairs(&self.claimed_state(claim)?);
+        let pairs = claim.pairs(self.claimed_state(claim)?);
         Some(Compact { from, body: CompactMessage::Save { id, pairs } }.encode())
     }
 
@@ -60,28 +60,18 @@ impl GossipStore {
         let pair = ExtendedPair::from_bytes(pair).map_err(|_| RowFault::Undecodable)?;
         self.accept_time(now, &pair);
 
-        let was_known = self.contents.current_version(key) > 0 || self.keyless(key).is_some();
-        let before = self.stats;
-        let is_lowered = limits.exceed(&self.config);
-        self.trusts_row = !is_lowered;
-        self.merge_pair(now, Ok(pair), Origin::RemoteQuiet, MessageWay::PushPull);
-        self.trusts_row = false;
-
-        let is_known = self.contents.current_version(key) > 0 || self.keyless(key).is_some();
-        let after = &self.stats;
-        if after.panicked + after.quarantined != before.panicked + before.quarantined {
-            return Err(RowFault::Panicked);
-        }
-        if after.invalid() != before.invalid() || after.entries_refused != before.entries_refused {
-            return Err(RowFault::Undecodable);
-        }
-        if after.dropped != before.dropped {
-            return Err(match is_lowered {
-                true if !is_known && self.contents.lock().entries.len() >= self.config.max_keys => RowFault::MaxKeys,
-                true => RowFault::MaxBytes,
-                false => RowFault::TooLarge,
-            });
-        }
+        let has_row = |store: &Self| store.knows(key) || store.keyless(key).is_some();
+        let was_known = has_row(self);
+        let source = Source::Disk { has_lower_limits: limits.exceed(&self.config) };
+        let is_known = match self.merge_pair(now, Some(&pair), source) {
+            Ok(Outcome::Changed) => true,
+            Ok(Outcome::Unchanged) => has_row(self),
+            Ok(Outcome::Exceeds(Limit::Keys)) => return Err(RowFault::MaxKeys),
+            Ok(Outcome::Exceeds(Limit::Bytes)) => return Err(RowFault::MaxBytes),
+            Ok(Outcome::Exceeds(Limit::Value { .. })) => return Err(RowFault::TooLarge),
+            Err(Rejection::Panicked | Rejection::Quarantined) => return Err(RowFault::Panicked),
+            Ok(Outcome::Refused) | Err(_) => return Err(RowFault::Undecodable),
+        };
 
         if is_known && !was_known {
             self.journal(|journal| journal.changed.remove(key));
@@ -93,8 +83,8 @@ impl GossipStore {
 
     /// Lets a row's delete and horizon count whatever the clock says, and reports a clock that is behind the delete.
     fn accept_time(&self, now: Now, pair: &ExtendedPair) {
-        let liveness = self.codecs.of_key(&pair.key).and_then(|codec| Liveness::of(pair, &codec).ok());
-        let delete = liveness.filter(|liveness| liveness.deleted).unwrap_or_default();
+        let codec = if pair.deleted { self.codecs.of_key(&pair.key) } else { None };
+        let delete = codec.and_then(|codec| Liveness::of(pair, &codec).ok()).unwrap_or_default();
         if let Some(ahead) = delete.ahead(now, self.config.max_clock_skew) {
             self.report_ahead(now, &pair.key, ahead);
         }
@@ -111,7 +101,7 @@ impl GossipStore {
     /// Marks all keys of a scope as changed.
     pub(crate) fn rewrite(&self, scope: &Scope) {
         let mut state = self.contents.lock();
-        let known = state.in_scope(scope, "").map(|(key, slot)| (key, slot.route()));
+        let known = state.entries.in_scope(scope, "").map(|(key, slot)| (key, slot.route()));
         let keyless = state.keyless.in_scope(scope, "").map(|(key, keyless)| (key, &keyless.codec.route));
         let keys: Vec<_> = known.chain(keyless).map(|(key, route)| (key.clone(), route.clone())).collect();
         state.journal.get_or_insert_default().changed.extend(keys);

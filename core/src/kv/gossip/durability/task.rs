@@ -55,7 +55,7 @@ impl Selection {
     /// Returns `true` if the key is selected.
     #[must_use]
     pub fn contains(&self, key: &str) -> bool {
-        Scope::of_key(&self.codecs, key).is_some_and(|scope| scope == self.scope)
+        Scope::shared_by(&self.codecs, key).is_some_and(|scope| *scope == self.scope)
     }
 }
 
@@ -104,10 +104,7 @@ impl Row {
     /// # Errors
     /// Returns the codec's error.
     pub fn encode(&self) -> Result<Option<Bytes>, CodecError> {
-        match &self.slot {
-            Some(Slot::Open(stored)) if stored.encoded.is_none() => Ok(Some(stored.whole_pair(&self.key)?.to_bytes())),
-            slot => Ok(slot.as_ref().and_then(Slot::encoded)),
-        }
+        self.slot.as_ref().map(|slot| Ok(slot.pair()?.to_bytes())).transpose()
     }
 }
 

@@ -1,8 +1,8 @@
 //! Local deletes of keys.
 
 use super::combine::Merged;
+use super::commit::CommitError;
 use super::order::delete_time;
-use super::write::CommitError;
 use crate::clock::Now;
 use crate::kv::codec::Codec as _;
 use crate::kv::gossip::GossipStore;
@@ -43,10 +43,10 @@ impl GossipStore {
             merged.change = empty;
         }
         let encoded = stored.is_old_delete().then(Default::default);
-        let committed = match self.commit(now, key, stored.clone(), merged, encoded, Origin::Local) {
+        let committed = match self.commit(now, key, stored.clone(), merged, encoded, Origin::LOCAL) {
             // A value that fails to encode must still be deletable, so send the delete with an empty value.
             Err(error @ (CommitError::Encode | CommitError::Panicked(_))) => match stored.codec.empty() {
-                Some(empty) => self.commit(now, key, stored, Merged::whole(empty), None, Origin::Local),
+                Some(empty) => self.commit(now, key, stored, Merged::whole(empty), None, Origin::LOCAL),
                 None => Err(error),
             },
             committed => committed,
@@ -61,7 +61,7 @@ impl GossipStore {
     fn without_content(&self, key: &str) -> Option<Stored> {
         check_key(key).ok()?;
         let codec = self.codecs.of_key(key)?;
-        let value = codec.empty().or_else(|| self.keeps_removals(&codec).then(|| Value::new(NoContent)))?;
+        let value = codec.empty().or_else(|| self.retention().keeps_removals(&codec).then(|| Value::new(NoContent)))?;
         Some(new_key(codec, value, Liveness::default()))
     }
 }

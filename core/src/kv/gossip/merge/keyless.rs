@@ -11,12 +11,10 @@ mod expiry;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use prost::Message as _;
-
+use super::outcome::{Outcome, Rejection};
 use super::receive::decode;
 use super::row::{self, Entries as _, Joined, Row};
-use super::update::{Rejection, Update};
+use super::update::Update;
 use crate::clock::Now;
 use crate::kv::codec::{Codec as _, KeyCodec, Route};
 use crate::kv::gossip::state::keyless::Keyless;
@@ -24,7 +22,7 @@ use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::stored::{OwnChange, Stored, is_recent};
 use crate::kv::gossip::state::{Origin, State};
 use crate::kv::gossip::{GossipStore, Output};
-use crate::kv::pair::{ExtendedPair, Extension, MAX_VALUE_LEN};
+use crate::kv::pair::{ExtendedPair, MAX_VALUE_LEN};
 use crate::kv::value::Value;
 use crate::wire::message::UserBroadcast;
 
@@ -35,7 +33,7 @@ pub(crate) const QUEUE_SUFFIX: &str = "\0keyless";
 impl GossipStore {
     /// Returns `true` if the keyless tombstones of this type are sent to the members.
     pub(crate) fn shares_keyless(&self, state: &State, route: &Route) -> bool {
-        state.fleet.shares_keyless(self.is_annulus_only(route))
+        state.fleet.shares_keyless(self.config.is_annulus_only(route))
     }
 
     pub(crate) fn keyless(&self, key: &str) -> Option<Keyless> {
@@ -63,13 +61,14 @@ impl GossipStore {
         pair: &ExtendedPair,
         codec: &Arc<KeyCodec>,
         origin: Origin,
-    ) -> Result<(), Rejection> {
+    ) -> Result<Outcome, Rejection> {
         if pair.added.keyless_tombstones.is_empty() || !codec.holds_values() {
-            return Ok(());
+            return Ok(Outcome::Unchanged);
         }
         let sent = decode(&**codec, &pair.added.keyless_tombstones, None)?;
-        let admitted = self.admitted(now, &pair.key, codec, sent, Liveness::default(), None)?;
-        self.merge_keyless(now, &pair.key, codec, admitted.and_then(|sent| sent.tombstones(now)), origin)
+        let admission = self.admit(now, &pair.key, codec, sent, None, origin)?;
+        let outcome = self.merge_keyless(now, &pair.key, codec, admission.value.tombstones(now), origin)?;
+        Ok(outcome.max(admission.outcome))
     }
 
     /// Returns `true` if the key's row has the keyless tombstones of a peer's pair, or later changes in their place.
@@ -83,7 +82,7 @@ impl GossipStore {
 
         let stored = self.lookup(&pair.key);
         let deleted_at = stored.as_ref().map_or(0, |stored| stored.liveness.delete_time());
-        let kept_from = self.keyless_kept_from(now);
+        let kept_from = self.retention().keyless_kept_from(now);
         let Some(needed) = sent.stamped(|stamp| stamp > deleted_at && stamp >= kept_from) else {
             return false;
         };
@@ -96,7 +95,7 @@ impl GossipStore {
     /// Applies or drops a key's keyless tombstones after its liveness has changed without a join of rows.
     pub(super) fn settle_keyless(&mut self, now: Now, key: &str) {
         if let Some(keyless) = self.keyless(key) {
-            let _ = self.merge_keyless(now, key, &keyless.codec, None, Origin::Remote);
+            let _ = self.merge_keyless(now, key, &keyless.codec, None, Origin::PEER);
         }
     }
 
@@ -108,17 +107,18 @@ impl GossipStore {
         codec: &Arc<KeyCodec>,
         tombstones: Option<Value>,
         origin: Origin,
-    ) -> Result<(), Rejection> {
+    ) -> Result<Outcome, Rejection> {
         let stored = self.lookup(key);
         let sent = Row { liveness: Liveness::default(), content: None, keyless: tombstones };
         let joined = row::join(&self.row(key, stored.as_ref()), &sent, codec, now)?;
         let version = self.contents.current_version(key);
+        let mut outcome = Outcome::Unchanged;
         if let Some(value) = &joined.added {
             let update = Update { value, bytes: None, liveness: joined.liveness, horizon: 0 };
-            self.join_update(now, key, codec.clone(), update, stored, origin)?;
+            outcome = self.join_update(now, key, codec.clone(), update, stored, origin)?;
         }
         self.keep_joined(now, key, codec, &joined, version, origin);
-        Ok(())
+        Ok(outcome)
     }
 
     /// Stores the keyless tombstones of a join whose content was just merged into `version` of the key.
@@ -132,7 +132,7 @@ impl GossipStore {
         origin: Origin,
     ) {
         let earlier = self.keyless(key);
-        let own_at = if origin == Origin::Local { Some(now.mono) } else { earlier.as_ref().and_then(|one| one.own_at) };
+        let own_at = if origin.is_local { Some(now.mono) } else { earlier.as_ref().and_then(|one| one.own_at) };
         let is_own = own_at.is_some_and(|at| is_recent(at, now));
 
         // Tombstones that the key could not take, for example because of a limit, stay keyless.
@@ -153,7 +153,7 @@ impl GossipStore {
             (Some(keyless), Some(refused)) => keyless.joined(&refused, now).ok(),
             (keyless, refused) => keyless.clone().or(refused),
         };
-        let next = tombstones.and_then(|tombstones| self.retained_keyless(now, key, codec, &tombstones));
+        let next = tombstones.and_then(|tombstones| self.retention().retained_keyless(now, key, codec, &tombstones));
         let next = next.map(|next| Keyless { own_at, ..next });
         if earlier.is_none() && next.is_none() {
             return;
@@ -170,8 +170,8 @@ impl GossipStore {
         if let Some(journal) = &mut self.contents.lock().journal {
             journal.committed(now, &codec.route, origin);
         }
-        if origin != Origin::RemoteQuiet {
-            self.broadcast_keyless(key, &news, origin == Origin::Local);
+        if !origin.is_quiet {
+            self.broadcast_keyless(key, &news, origin.is_local);
         }
     }
 
@@ -192,9 +192,7 @@ impl GossipStore {
         }
 
         self.digests.mark_changed(key);
-        if self.config.node.is_some() {
-            self.comparison.schedule_early(now.mono);
-        }
+        self.compare_soon(now.mono);
         let route = route.or_else(|| earlier.as_ref().map(|earlier| earlier.codec.route.clone()));
         let mut state = self.contents.lock();
         state.sweep_by(self.config.sweep_interval().map(|interval| now.mono + interval));
@@ -212,7 +210,7 @@ impl GossipStore {
             content: tombstones.content(),
             version: 0,
             local,
-            annulus_only: self.is_annulus_only(&keyless.codec.route),
+            annulus_only: self.config.is_annulus_only(&keyless.codec.route),
             payload: Keyless { encoded: encoded.into(), ..keyless }.pair(key).to_bytes(),
             beats: Vec::new(),
             retires: Vec::new(),
@@ -222,15 +220,12 @@ impl GossipStore {
     }
 }
 
-/// Returns a key's encoded `pair` with its keyless tombstones, or only those if the node does not know the key.
-pub(crate) fn with_keyless(key: &str, pair: Option<Bytes>, keyless: Option<Keyless>) -> Option<Bytes> {
+/// Returns a key's `pair` with its keyless tombstones, or only those if the node does not know the key.
+pub(crate) fn with_keyless(key: &str, pair: Option<ExtendedPair>, keyless: Option<Keyless>) -> Option<ExtendedPair> {
     let Some(keyless) = keyless else { return pair };
-    match pair {
-        None => Some(keyless.pair(key).to_bytes()),
-        Some(pair) if pair.len() + keyless.encoded.len() > MAX_VALUE_LEN => Some(pair),
-        Some(pair) => {
-            let added = Extension { keyless_tombstones: keyless.encoded, ..Extension::default() };
-            Some([&pair[..], &added.encode_to_vec()].concat().into())
-        }
+    let Some(mut pair) = pair else { return Some(keyless.pair(key)) };
+    if pair.size() + keyless.encoded.len() <= MAX_VALUE_LEN {
+        pair.added.keyless_tombstones = keyless.encoded;
     }
+    Some(pair)
 }

@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use super::combine;
+use super::commit::CommitError;
 use super::order::{delete_time, latest_stamp};
 use super::row::Entries as _;
 use super::update::Update;
-use super::write::CommitError;
 use crate::clock::Now;
 use crate::kv::codec::Codec as _;
 use crate::kv::gossip::state::Origin;
@@ -121,8 +121,8 @@ impl GossipStore {
         liveness: Liveness,
     ) -> Result<(), StoreError> {
         let update = Update { value, bytes: None, liveness, horizon: 0 };
-        let merged = self.merge_remote(now, key, stored.codec.clone(), update, Some(stored.clone()), Origin::Local);
-        merged.map_err(|_| self.failure(key, &CommitError::Encode))
+        let merged = self.merge_remote(now, key, stored.codec.clone(), update, Some(stored.clone()), Origin::LOCAL);
+        merged.map(drop).map_err(|_| self.failure(key, &CommitError::Encode))
     }
 
     /// Reports this node's recent entries that a peer's `change` of `stored` removes. The other store of a migration

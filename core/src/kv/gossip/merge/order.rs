@@ -114,7 +114,7 @@ impl GossipStore {
             let liveness = stored.liveness.deleted_at(0);
             let value = stored.value.clone();
             let update = Update { value: &value, bytes: None, liveness, horizon: 0 };
-            let _ = self.merge_remote(now, key, stored.codec.clone(), update, Some(stored), Origin::Remote);
+            let _ = self.merge_remote(now, key, stored.codec.clone(), update, Some(stored), Origin::PEER);
         }
     }
 
@@ -156,11 +156,11 @@ impl GossipStore {
         };
         let Some(change) = change.filter(|change| !change.is_empty()) else { return true };
         let Some(latest) = latest_stamp(&change.without_tombstones(None).0, i64::MAX) else {
-            return self.merge_keyless(now, key, &current.codec, Some(change), Origin::Local).is_ok();
+            return self.merge_keyless(now, key, &current.codec, Some(change), Origin::LOCAL).is_ok();
         };
 
         let update = Update { value: &change, bytes: None, liveness: current.liveness.repeated(latest), horizon: 0 };
-        let _ = self.merge_remote(now, key, current.codec.clone(), update, Some(current), Origin::Local);
+        let _ = self.merge_remote(now, key, current.codec.clone(), update, Some(current), Origin::LOCAL);
         let holds_it = |stored: &Stored| !stored.liveness.deleted && change.minus(stored.whole(), now).is_none();
         let Some(mut stored) = self.lookup(key).filter(holds_it) else { return false };
 

@@ -8,6 +8,7 @@
 //! back. In both cases a recreation also gives each old entry a tombstone, as far as its type has them.
 
 use super::combine::{self, Merged};
+use super::removals::Retention;
 use crate::clock::Now;
 use crate::kv::codec::{Codec, KeyCodec};
 use crate::kv::gossip::GossipStore;
@@ -32,41 +33,7 @@ pub enum MergingPeers {
     Annulus,
 }
 
-impl GossipStore {
-    /// Sets which members merge the old content of a recreated key.
-    pub fn set_merging_peers(&mut self, peers: MergingPeers) {
-        if std::mem::replace(&mut self.merging_peers, peers) != peers {
-            let state = self.contents.lock();
-            let recreated = state.entries.iter().filter(|(_, slot)| slot.liveness().cutoff > 0);
-            recreated.for_each(|(key, _)| self.digests.invalidate(key));
-        }
-    }
-
-    /// Implements [`Store::replace`](crate::kv::Store::replace) as a delete and a recreation in one step.
-    ///
-    /// # Errors
-    /// As for [`GossipStore::cas`]. Also returns [`StoreError::Refused`] if the key is a ring or has [`MergingPeers`],
-    /// and no ordinary write results in `value`.
-    pub fn replace(&mut self, now: Now, key: &str, version: u64, value: Option<&Value>) -> Result<bool, StoreError> {
-        let stored = self.begin_operation(key).filter(|stored| !stored.liveness.deleted && stored.version == version);
-        let Some(stored) = stored else { return Ok(false) };
-        let Some(value) = value else { return self.delete(now, key).map(|()| true) };
-        let codec = self.codec(key, "a replacement")?;
-        if self.all_discard(&codec) {
-            let next = Stored { codec, ..stored.restarted(stored.liveness.replaced(now, &stored.codec), now) };
-            let committed = self.commit(now, key, next, Merged::whole(value.clone()), None, Origin::Local);
-            committed.map_err(|error| self.failure(key, &error))?;
-            self.settle_keyless(now, key);
-            return Ok(true);
-        }
-        if !can_write(&*codec, &stored.value, value, now).map_err(|error| StoreError::of_value(key, error))? {
-            let reason = "the old content would be merged back, because the key is a ring or a member runs another \
-                          program or an earlier version";
-            return Err(StoreError::refused(StoreKind::Memberlist, "a replacement", key, reason));
-        }
-        self.write(now, key, codec, Some(stored), value, combine::replaced).map(|_| true)
-    }
-
+impl Retention<'_> {
     /// Keeps a purged delete for [`Self::restore_cutoff`], unless the key's type is known not to need it.
     pub(super) fn remember_cutoff(&self, key: &str, purged: &Slot) {
         let codec = purged.route().clone().for_key(key);
@@ -86,10 +53,47 @@ impl GossipStore {
             new.liveness = new.liveness.merge(delete, &new.codec);
         }
     }
+}
+
+impl GossipStore {
+    /// Sets which members merge the old content of a recreated key.
+    pub fn set_merging_peers(&mut self, peers: MergingPeers) {
+        if std::mem::replace(&mut self.merging_peers, peers) != peers {
+            let state = self.contents.lock();
+            let recreated = state.entries.iter().filter(|(_, slot)| slot.liveness().cutoff > 0);
+            recreated.for_each(|(key, _)| self.digests.mark_changed(key));
+        }
+    }
+
+    /// Implements [`Store::replace`](crate::kv::Store::replace) as a delete and a recreation in one step.
+    ///
+    /// # Errors
+    /// As for [`GossipStore::cas`]. Also returns [`StoreError::Refused`] if the key is a ring or has [`MergingPeers`],
+    /// and no ordinary write results in `value`.
+    pub fn replace(&mut self, now: Now, key: &str, version: u64, value: Option<&Value>) -> Result<bool, StoreError> {
+        let stored = self.begin_operation(key).filter(|stored| !stored.liveness.deleted && stored.version == version);
+        let Some(stored) = stored else { return Ok(false) };
+        let Some(value) = value else { return self.delete(now, key).map(|()| true) };
+        let codec = self.codec(key, "a replacement")?;
+        if self.all_discard(&codec) {
+            let next = Stored { codec, ..stored.restarted(stored.liveness.replaced(now, &stored.codec), now) };
+            let committed = self.commit(now, key, next, Merged::whole(value.clone()), None, Origin::LOCAL);
+            committed.map_err(|error| self.failure(key, &error))?;
+            self.settle_keyless(now, key);
+            return Ok(true);
+        }
+        if !can_write(&*codec, &stored.value, value, now).map_err(|error| StoreError::of_value(key, error))? {
+            let reason = "the old content would be merged back, because the key is a ring or a member runs another \
+                          program or an earlier version";
+            return Err(StoreError::refused(StoreKind::Memberlist, "a replacement", key, reason));
+        }
+        self.write(now, key, codec, Some(stored), value, combine::replaced).map(|_| true)
+    }
 
     /// Returns `true` if every member that receives values of this codec honours their cutoff.
     pub(crate) fn all_discard(&self, codec: &KeyCodec) -> bool {
-        let tolerated = if self.is_annulus_only(&codec.route) { MergingPeers::Foreign } else { MergingPeers::None };
+        let tolerated =
+            if self.config.is_annulus_only(&codec.route) { MergingPeers::Foreign } else { MergingPeers::None };
         !codec.goes_first() && self.merging_peers <= tolerated
     }
 }

@@ -18,7 +18,7 @@
 //! 7. [Deleted keys](keys) share one horizon. A node announces it when a peer offers an older delete, which would
 //!    otherwise be repaired forever.
 //!
-//! Old tombstones travel in a field that earlier versions skip. A raw read may show one until its key next changes.
+//! Old tombstones travel in a field that earlier versions skip.
 
 pub(super) mod entries;
 mod fleet;
@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 use super::combine;
 use crate::clock::Now;
 use crate::kv::codec::KeyCodec;
-use crate::kv::gossip::{GossipConfig, GossipStore};
+use crate::kv::gossip::{Contents, GossipConfig, GossipStore};
 
 /// Old removals expire in this many batches per window. All nodes drop a batch at the same time, so their digests stay
 /// equal.
@@ -67,7 +67,15 @@ impl GossipConfig {
     }
 }
 
-impl GossipStore {
+/// The rules for keeping removals. They edit the copy of a key that the caller passes, and never the stored keys.
+#[derive(Clone, Copy)]
+pub(crate) struct Retention<'a> {
+    pub(super) config: &'a GossipConfig,
+    /// For the members' capabilities, and the ledger of old removals.
+    pub(super) contents: &'a Contents,
+}
+
+impl Retention<'_> {
     /// Returns `true` if keys of this codec have a horizon.
     pub(crate) fn has_horizon(&self, codec: &KeyCodec) -> bool {
         codec.holds_values() && !self.config.removal_window.is_zero()
@@ -76,7 +84,12 @@ impl GossipStore {
     /// Returns `true` if the window is in force for keys of this codec. Other programs create keys without a timestamp,
     /// so an old delete would reject their writes.
     pub(crate) fn keeps_removals(&self, codec: &KeyCodec) -> bool {
-        self.has_horizon(codec) && self.contents.lock().fleet.allows_window(self.is_annulus_only(&codec.route))
+        self.has_horizon(codec) && self.contents.lock().fleet.allows_window(self.config.is_annulus_only(&codec.route))
+    }
+
+    /// Returns the horizon that rule 4 gives a key of this codec.
+    pub(crate) fn least_horizon(&self, codec: &KeyCodec) -> i64 {
+        if self.has_horizon(codec) && !self.keeps_removals(codec) { self.contents.lock().fleet.started } else { 0 }
     }
 
     /// Returns the latest time that a delete or a horizon can have without being in the future. Those on the disk never
@@ -89,27 +102,6 @@ impl GossipStore {
     /// Returns the Unix time in seconds before which removals expire.
     pub(super) fn expires_before(&self, now: Now) -> i64 {
         if self.contents.lock().fleet.holds_expiry() { 0 } else { self.config.window_start(now) }
-    }
-
-    /// Drops the oldest removals of one key if they have left the window or exceed the budget. Returns the bytes
-    /// visited, or `None` if nothing is due.
-    pub(crate) fn expire_oldest(&mut self, now: Now) -> Option<usize> {
-        if self.expire_oldest_delete(now) || self.expire_oldest_keyless(now) {
-            return Some(0);
-        }
-
-        let (oldest, key) = self.contents.lock().ledger.tombstones.first().cloned()?;
-        let has_expired = oldest < self.expires_before(now);
-        if !has_expired && !self.is_over_budget() {
-            return None;
-        }
-
-        let mut stored = self.lookup(&key)?;
-        let visited = stored.retained.bytes();
-        let cut = if has_expired { oldest } else { entries::next_cut(now, oldest) };
-        self.fit_tombstones(now, &key, &mut stored, cut);
-        self.put_back(&key, stored);
-        Some(visited)
     }
 
     /// Records that removals before `horizon` were dropped, if that shortens the window.
@@ -132,5 +124,32 @@ impl GossipStore {
         }
         let due = self.config.window_start(now) + self.config.batch_secs() + self.config.window_secs();
         Some(now.mono + Duration::from_secs(due.unsigned_abs()).saturating_sub(now.unix))
+    }
+}
+
+impl GossipStore {
+    pub(crate) const fn retention(&self) -> Retention<'_> {
+        Retention { config: &self.config, contents: &self.contents }
+    }
+
+    /// Drops the oldest removals of one key if they have left the window or exceed the budget. Returns the bytes
+    /// visited, or `None` if nothing is due.
+    pub(crate) fn expire_oldest(&mut self, now: Now) -> Option<usize> {
+        if self.expire_oldest_delete(now) || self.expire_oldest_keyless(now) {
+            return Some(0);
+        }
+
+        let (oldest, key) = self.contents.lock().ledger.tombstones.first().cloned()?;
+        let has_expired = oldest < self.retention().expires_before(now);
+        if !has_expired && !self.retention().is_over_budget() {
+            return None;
+        }
+
+        let mut stored = self.lookup(&key)?;
+        let visited = stored.retained.bytes();
+        let cut = if has_expired { oldest } else { entries::next_cut(now, oldest) };
+        self.retention().fit_tombstones(now, &key, &mut stored, cut);
+        self.put_back(&key, stored);
+        Some(visited)
     }
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use super::combine;
 use crate::clock::Now;
 use crate::kv::codec::Codec as _;
+use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::state::stored::Stored;
-use crate::kv::gossip::{GossipConfig, GossipStore, Output};
+use crate::kv::gossip::{GossipConfig, GossipStore};
 
 impl GossipConfig {
     /// Returns a sweep interval short enough to remove tombstones soon after they expire, or `None` if none expire.
@@ -58,7 +59,7 @@ impl GossipStore {
     }
 
     fn end_sweep(&self, now: Now) {
-        let expiry = self.next_expiry(now);
+        let expiry = self.retention().next_expiry(now);
         let mut state = self.contents.lock();
         state.sweep_after = None;
         state.next_sweep = expiry;
@@ -70,8 +71,9 @@ impl GossipStore {
     pub(crate) fn sweep_key(&mut self, now: Now, key: &str) {
         let Some(mut stored) = self.lookup(key) else { return };
         if stored.is_old_delete() || self.can_purge(now, &stored) {
-            if self.keeps_delete(now.unix_secs(), &stored.codec, stored.liveness) {
-                return self.keep_delete(now, key, stored.codec, stored.liveness);
+            if self.retention().keeps_delete(now.unix_secs(), &stored.codec, stored.liveness) {
+                self.keep_delete(now, key, stored.codec, stored.liveness, Origin::PEER);
+                return;
             }
             if !stored.liveness.expired(now, self.config.obsolete_timeout) {
                 let mut state = self.contents.lock();
@@ -81,7 +83,7 @@ impl GossipStore {
         }
 
         self.age_tombstones(now, key, &mut stored);
-        self.fit_tombstones(now, key, &mut stored, 0);
+        self.retention().fit_tombstones(now, key, &mut stored, 0);
         let awaits_purge = stored.liveness.deleted && !self.config.obsolete_timeout.is_zero();
         stored.settled = stored.tombstones == 0 && !awaits_purge;
         self.put_back(key, stored);
@@ -95,31 +97,23 @@ impl GossipStore {
         let purged = state.purge(key);
         state.stats = self.stats;
         drop(state);
-        self.digests.forget(&key.into());
-        if self.keyless(key).is_some() {
-            self.digests.mark_changed(&key.into());
-        }
+        self.digests.forget(key);
+        self.update_digest(&key.into(), None);
         if let Some(purged) = purged {
-            self.remember_cutoff(key, &purged);
+            self.retention().remember_cutoff(key, &purged);
         }
     }
 
     /// Stores a key whose live entries have not changed, and packs it if it has settled.
     pub(crate) fn put_back(&mut self, key: &str, stored: Stored) {
         let horizon = stored.retained.horizon;
-        let slot = Slot::new(key, stored);
-        let mut state = self.contents.lock();
-        let name = state.entries.name(key);
-        // Readers must let go of the decoded value too.
-        if let (Slot::Packed(_), Some(entry)) = (&slot, slot.entry()) {
-            state.outputs.push_back(Output::Refreshed { key: name.clone(), entry });
-        }
-        let replaced = state.put(&name, slot);
-        drop(state);
+        let name = self.contents.lock().entries.name(key);
+        let slot = Slot::smallest(name.clone(), stored);
+        let replaced = self.contents.lock().put(&slot);
 
         // The digest of a deleted key depends on the horizon that all deleted keys share.
         if replaced.is_some_and(|replaced| replaced.horizon() != horizon || replaced.liveness().deleted) {
-            self.digests.invalidate(&name);
+            self.digests.mark_changed(&name);
         }
     }
 
@@ -139,7 +133,8 @@ impl GossipStore {
         let heard = stored.deleted_since.map(|since| now.mono.saturating_duration_since(since));
         !timeout.is_zero()
             && heard.is_some_and(|heard| heard > timeout)
-            && (stored.liveness.expired(now, timeout) || stored.liveness.secs() > self.latest_time(now.unix_secs()))
+            && (stored.liveness.expired(now, timeout)
+                || stored.liveness.secs() > self.retention().latest_time(now.unix_secs()))
     }
 
     /// Returns a key's state for merging a peer's update, without the tombstones that have expired since the last
@@ -147,12 +142,12 @@ impl GossipStore {
     /// it.
     pub(crate) fn lookup_swept(&mut self, now: Now, key: &str) -> Option<Stored> {
         let mut stored = self.lookup(key)?;
-        if stored.is_old_delete() && !self.keeps_removals(&stored.codec) {
+        if stored.is_old_delete() && !self.retention().keeps_removals(&stored.codec) {
             self.purge(key);
             return None;
         }
         let may_expire = stored.tombstones > 0 && !stored.codec.goes_first() && stored.swept_at != now.unix_secs();
-        if may_expire || !(stored.retained.is_empty() || self.keeps_removals(&stored.codec)) {
+        if may_expire || !(stored.retained.is_empty() || self.retention().keeps_removals(&stored.codec)) {
             self.age_tombstones(now, key, &mut stored);
             self.put_back(key, stored.clone());
         }
@@ -166,14 +161,14 @@ impl GossipStore {
         let (value, removed) = stored.value.without_tombstones(Some(before));
         let left = value.without_tombstones(None).1 as u64;
         if removed > 0 {
-            if self.has_horizon(&stored.codec) && !stored.liveness.deleted {
+            if self.retention().has_horizon(&stored.codec) && !stored.liveness.deleted {
                 stored.retain_tombstones(now);
             }
             stored.forgotten = stored.value.forgotten(stored.forgotten.as_ref(), Some(before));
             stored.value = value;
             stored.encoded = None;
         }
-        self.drop_unless_kept(now, stored);
+        self.retention().drop_unless_kept(now, stored);
 
         self.stats.tombstones_removed += removed as u64;
         self.contents.lock().tombstones.record_sweep(&key.into(), stored.tombstones, left, removed as u64);

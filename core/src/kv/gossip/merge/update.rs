@@ -5,8 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::combine::{self, Merged};
+use super::commit::CommitError;
+use super::outcome::{Limit, Outcome, Rejection};
 use super::row::{self, Row};
-use super::write::CommitError;
 use crate::clock::Now;
 use crate::kv::cbor::earlier_releases::beside_earlier_releases;
 use crate::kv::codec::{Codec as _, KeyCodec};
@@ -14,8 +15,7 @@ use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::stored::{Stored, new_key};
 use crate::kv::gossip::state::{LIMIT_REPORT_INTERVAL, Origin};
 use crate::kv::gossip::{GossipStore, Output};
-use crate::kv::pair::MAX_VALUE_LEN;
-use crate::kv::value::{Value, ValueError};
+use crate::kv::value::Value;
 
 /// The admitted part of a peer's update to a key.
 #[derive(Clone, Copy)]
@@ -28,23 +28,6 @@ pub(crate) struct Update<'a> {
     pub(crate) horizon: i64,
 }
 
-/// The reason why a peer's pair was rejected.
-pub(crate) enum Rejection {
-    /// The codec refused the value, or its type differs from the stored one.
-    Value,
-    /// Application code panicked.
-    Panicked,
-}
-
-impl From<ValueError> for Rejection {
-    fn from(error: ValueError) -> Self {
-        match error {
-            ValueError::Type(_) => Self::Value,
-            ValueError::Panicked(_) => Self::Panicked,
-        }
-    }
-}
-
 impl GossipStore {
     /// Merges an admitted update, and then repeats the local changes that it has wrongly discarded.
     pub(crate) fn merge_remote(
@@ -55,7 +38,7 @@ impl GossipStore {
         update: Update<'_>,
         stored: Option<Stored>,
         origin: Origin,
-    ) -> Result<(), Rejection> {
+    ) -> Result<Outcome, Rejection> {
         // Nearly every update is of a new key, or agrees with the stored one on its creation.
         let is_settled = || match &stored {
             Some(stored) => stored.liveness == update.liveness,
@@ -70,7 +53,7 @@ impl GossipStore {
         let mut sent = Row { liveness: update.liveness, content, keyless: None };
         let latest = local.liveness.merge(sent.liveness, &codec);
         // The sender would reject a delete that has expired, so the two copies would never become equal.
-        if latest.splits(sent.liveness) && self.is_forgotten(now, &codec, local.liveness) {
+        if latest.splits(sent.liveness) && self.retention().is_forgotten(now, &codec, local.liveness) {
             sent.liveness = latest;
         }
         let split_copy = [sent.liveness, local.liveness].into_iter().find(|copy| latest.splits(*copy));
@@ -88,11 +71,11 @@ impl GossipStore {
                 let bytes = update.bytes.filter(|_| added.is_same(update.value));
                 Update { value: added, bytes, liveness: joined.liveness, ..update }
             }
-            None if latest.splits(sent.liveness) => return Ok(()),
+            None if latest.splits(sent.liveness) => return Ok(Outcome::Unchanged),
             // A deleted key still collects content, which earlier releases need.
             None => update,
         };
-        self.join_update(now, key, codec.clone(), update, next, origin)?;
+        let outcome = self.join_update(now, key, codec.clone(), update, next, origin)?;
         let version = stored.as_ref().map_or(0, |stored| stored.version);
         self.keep_joined(now, key, &codec, &joined, version, origin);
         if let Some(earlier) = stored.as_ref().filter(|earlier| !earlier.liveness.deleted) {
@@ -101,12 +84,7 @@ impl GossipStore {
         if let Some(copy) = split_copy.filter(|_| joined.liveness == latest) {
             self.finish_delete(now, key, copy);
         }
-        Ok(())
-    }
-
-    /// Returns `true` for a delete that has expired and is not kept for the removal window.
-    fn is_forgotten(&self, now: Now, codec: &KeyCodec, delete: Liveness) -> bool {
-        delete.expired(now, self.config.obsolete_timeout) && !self.keeps_delete(now.unix_secs(), codec, delete)
+        Ok(outcome)
     }
 
     /// Merges an update into the content that survives it.
@@ -118,10 +96,10 @@ impl GossipStore {
         update: Update<'_>,
         stored: Option<Stored>,
         origin: Origin,
-    ) -> Result<(), Rejection> {
+    ) -> Result<Outcome, Rejection> {
         let Update { value: incoming, bytes, liveness, horizon } = update;
         let latest = stored.as_ref().map_or(liveness, |stored| stored.liveness.merge(liveness, &codec));
-        let announced = if origin == Origin::Local { origin } else { Origin::Remote };
+        let announced = Origin { is_quiet: false, ..origin };
         let (next, merged, origin) = match stored {
             Some(mut stored) if stored.survives(latest) => {
                 stored.codec = codec;
@@ -131,14 +109,14 @@ impl GossipStore {
                         beside_earlier_releases(self.is_beside_earlier_version(), || stored.merged(incoming, now))?
                     }
                 };
-                let expired = self.expired_before(now, &stored);
+                let expired = self.retention().expired_before(now, &stored);
                 let merged = merged.and_then(|merged| merged.without_expired(Some(&stored.value), expired));
                 let turned = latest != stored.liveness;
                 stored.liveness = latest;
                 let merged = match merged {
                     Some(merged) => merged,
                     None if turned => Merged::whole(stored.value.clone()),
-                    None => return Ok(()),
+                    None => return Ok(Outcome::Unchanged),
                 };
                 self.follow_entry_removals(now, key, &stored, &merged.change);
                 self.report_removed_writes(now, key, &stored, &merged.change);
@@ -150,18 +128,18 @@ impl GossipStore {
                     Some(old) => Stored { codec, value: incoming.clone(), ..old.restarted(latest, now) },
                     None => new_key(codec, incoming.clone(), latest),
                 };
-                self.restore_cutoff(now, key, &mut next);
+                self.retention().restore_cutoff(now, key, &mut next);
                 next.retained.horizon = horizon;
                 let first = combine::first(&*next.codec, incoming, now)?
-                    .and_then(|first| first.without_expired(None, self.expired_before(now, &next)));
+                    .and_then(|first| first.without_expired(None, self.retention().expired_before(now, &next)));
                 let merged = match first {
                     Some(merged) => merged,
                     // Store the key even without entries, because the deleted value or the removed entries may still
                     // arrive from another peer.
-                    None if latest.deleted || latest.cutoff > 0 || self.keeps_removals(&next.codec) => {
+                    None if latest.deleted || latest.cutoff > 0 || self.retention().keeps_removals(&next.codec) => {
                         Merged::whole(incoming.without_tombstones(None).0)
                     }
-                    None => return Ok(()),
+                    None => return Ok(Outcome::Unchanged),
                 };
                 (next, merged, origin)
             }
@@ -179,31 +157,26 @@ impl GossipStore {
         merged: Merged,
         bytes: Option<Bytes>,
         origin: Origin,
-    ) -> Result<(), Rejection> {
+    ) -> Result<Outcome, Rejection> {
         match self.commit(now, key, next, merged, bytes, origin) {
-            Ok(_) => {}
-            Err(CommitError::Encode | CommitError::Unreadable(_)) => return Err(Rejection::Value),
-            Err(CommitError::Panicked(_)) => return Err(Rejection::Panicked),
-            Err(CommitError::TooLarge(size)) => {
-                self.report_limit(
-                    now,
-                    key,
-                    format!("the merged value would have {size} bytes, more than the limit of {MAX_VALUE_LEN}"),
-                );
+            Ok(_) => Ok(Outcome::Changed),
+            Err(CommitError::Encode | CommitError::Unreadable(_)) => Err(Rejection::Value),
+            Err(CommitError::Panicked(_)) => Err(Rejection::Panicked),
+            Err(CommitError::Exceeds(limit)) => {
+                self.report_limit(now, key, limit);
+                Ok(Outcome::Exceeds(limit))
             }
-            Err(CommitError::NoRoom(reason)) => self.report_limit(now, key, reason),
         }
-        Ok(())
     }
 
     /// Counts and reports a valid update that was dropped because of a store limit.
-    fn report_limit(&mut self, now: Now, key: &str, reason: String) {
+    fn report_limit(&mut self, now: Now, key: &str, limit: Limit) {
         self.stats.dropped += 1;
         let mut state = self.contents.lock();
         if state.limit_reported_at.is_none_or(|told| now.mono.saturating_duration_since(told) >= LIMIT_REPORT_INTERVAL)
         {
             state.limit_reported_at = Some(now.mono);
-            state.outputs.push_back(Output::NoRoom { key: key.into(), reason });
+            state.outputs.push_back(Output::NoRoom { key: key.into(), reason: limit.reason(&self.config) });
         }
     }
 }

@@ -22,11 +22,9 @@ struct Withdrawal {
     now: Now,
 }
 
-/// Returns the entries that `change` removes from the key, if it has tombstones.
-pub(super) fn removed_entries(stored: &Stored, change: &Value, now: Now) -> Option<Removed> {
-    let (_, tombstones) = change.without_tombstones(None);
-    let withdrawal = || Withdrawal { codec: stored.codec.clone(), change: change.clone(), now };
-    (tombstones > 0).then(|| Removed::Entries(Arc::new(withdrawal())))
+/// Returns the entries that the tombstones in `change` remove from the key.
+pub(super) fn removed_entries(stored: &Stored, change: &Value, now: Now) -> Removed {
+    Removed::Entries(Arc::new(Withdrawal { codec: stored.codec.clone(), change: change.clone(), now }))
 }
 
 /// Returns [`Removed::Key`] if a commit deletes the key that was `replaced`, or discards its content.

@@ -14,6 +14,7 @@ use bytes::{Bytes, BytesMut};
 use super::sketch::{FIRST_SYMBOLS, MAX_SYMBOLS};
 use crate::clock::Now;
 use crate::kv::codec::Codec;
+use crate::kv::gossip::merge::outcome::Source;
 use crate::kv::gossip::merge::update::Update;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::{GossipStore, MessageWay, Output};
@@ -170,6 +171,13 @@ impl GossipStore {
         }
     }
 
+    /// Schedules an early comparison, if this node takes part in comparisons.
+    pub(crate) fn compare_soon(&mut self, now: Instant) {
+        if self.config.node.is_some() {
+            self.comparison.schedule_early(now);
+        }
+    }
+
     /// Starts a comparison with a random peer if one is due.
     pub(crate) fn compare_if_due(&mut self, now: Now) {
         if self.comparison.at.is_none_or(|at| at > now.mono) {
@@ -185,7 +193,7 @@ impl GossipStore {
             self.digests.stalest(|key| state.entries.get(key)?.open(), now.unix_secs(), MAX_STALE_HEARTBEATS)
         };
         let Some(from) = self.config.node.clone() else { return };
-        self.await_reply(now.mono, !stale.is_empty());
+        self.fallback.await_reply(&self.peers, now.mono, !stale.is_empty());
         let message = Compact { from, body: CompactMessage::Compare { sum: self.digests.sum, stale } }.encode();
         self.contents.lock().outputs.push_back(Output::Send(Outbound::ToRandomPeer(message)));
     }
@@ -273,7 +281,7 @@ impl GossipStore {
 
     fn names(&self, digest: u64, key: &str, name: &str) -> bool {
         let source = self.digests.source(digest);
-        source.is_some_and(|source| *source.key == *key && source.entry.as_deref() == Some(name))
+        source.is_some_and(|source| **source.key() == *key && source.entry().is_some_and(|entry| **entry == *name))
     }
 
     /// Groups heartbeats by key and entry name. Also returns the digests that match no local entry.
@@ -283,10 +291,10 @@ impl GossipStore {
         for Beat { digest, timestamp: date } in beats {
             match self.digests.source(*digest) {
                 Some(source) => {
-                    let Some(name) = &source.entry else { continue };
-                    match keys.get_mut(&source.key) {
+                    let Some(name) = source.entry() else { continue };
+                    match keys.get_mut(source.key()) {
                         Some(names) => names.push((name.clone(), *date)),
-                        None => _ = keys.insert(source.key.clone(), vec![(name.clone(), *date)]),
+                        None => _ = keys.insert(source.key().clone(), vec![(name.clone(), *date)]),
                     }
                 }
                 // The sender has an outdated version of the entry.
@@ -308,13 +316,13 @@ impl GossipStore {
             let codec = stored.codec.clone();
             let liveness = stored.liveness;
             let version = stored.version;
-            let admitted = self.admitted(now, &key, &codec, change, liveness, Some(&stored));
-            let Ok(Some(value)) = admitted else { continue };
-            let update = Update { value: &value, bytes: None, liveness, horizon: 0 };
-            if self.merge_remote(now, &key, codec, update, Some(stored), Origin::Remote).is_err() {
+            let admission = self.admit(now, &key, &codec, change, Some(&stored), Origin::PEER).ok();
+            let Some(admission) = admission.filter(|admission| !admission.refuses_all()) else { continue };
+            let update = Update { value: &admission.value, bytes: None, liveness, horizon: 0 };
+            if self.merge_remote(now, &key, codec, update, Some(stored), Origin::PEER).is_err() {
                 self.stats.invalid_value += 1;
             }
-            self.record_heartbeats(now, &key, version, &beats);
+            self.recorder().record_heartbeats(now, &key, version, &beats);
         }
         unknown
     }
@@ -335,7 +343,7 @@ impl GossipStore {
         let mut keys = BTreeMap::<Arc<str>, Vec<Arc<str>>>::new();
         for digest in digests {
             let Some(source) = self.digests.source(*digest).or_else(|| self.digests.former(*digest)) else { continue };
-            keys.entry(source.key.clone()).or_default().extend(source.entry.clone());
+            keys.entry(source.key().clone()).or_default().extend(source.entry().cloned());
         }
         let parts =
             keys.into_iter().filter_map(|(key, names)| Some(self.with_readable_copy(&key, self.part(&key, &names)?)));
@@ -343,23 +351,23 @@ impl GossipStore {
     }
 
     /// Encodes the named entries of a value, or the whole value if it has no per-entry digests.
-    fn part(&self, key: &str, names: &[Arc<str>]) -> Option<Bytes> {
+    fn part(&self, key: &str, names: &[Arc<str>]) -> Option<ExtendedPair> {
         let live = self.lookup(key).filter(|stored| !stored.liveness.deleted);
-        let Some((stored, roll)) = live.zip(self.digests.roll(key)) else { return self.encoded(key) };
+        let Some((stored, roll)) = live.zip(self.digests.roll(key)) else { return self.shared_pair(key) };
         let value = roll.part(&stored.value, names)?;
-        Some(stored.pair(key, &value).ok()?.to_bytes())
+        stored.pair(key, &value).ok()
     }
 
-    fn send_pairs(&mut self, now: Now, to: &NodeName, parts: Vec<Bytes>, is_answer: bool) {
+    fn send_pairs(&mut self, now: Now, to: &NodeName, parts: Vec<ExtendedPair>, is_answer: bool) {
         let mut pairs = BytesMut::new();
         for part in parts {
-            if pairs.is_empty() || pairs.len() + part.len() <= MAX_REPAIR_BYTES {
-                append_state(&mut pairs, &part);
+            if pairs.is_empty() || pairs.len() + part.size() <= MAX_REPAIR_BYTES {
+                append_state(&mut pairs, &part.to_bytes());
             }
         }
         if !pairs.is_empty() {
             let pairs = pairs.freeze();
-            self.record_sent_pairs(now, MessageWay::Repair, &pairs);
+            self.recorder().record_sent_pairs(now, MessageWay::Repair, &pairs);
             self.send_compact(to, CompactMessage::Entries { is_response: is_answer, pairs });
         }
     }
@@ -372,17 +380,16 @@ impl GossipStore {
             if !is_answer && let Ok(pair) = &pair {
                 newer.extend(self.newer_than(now, pair));
             }
-            self.merge_pair(now, pair, Origin::Remote, MessageWay::Repair);
+            let _ = self.merge_pair(now, pair.as_ref().ok(), Source::Repair);
         }
         self.send_pairs(now, from, newer, true);
     }
 
-    fn newer_than(&self, now: Now, theirs: &ExtendedPair) -> Option<Bytes> {
+    fn newer_than(&self, now: Now, theirs: &ExtendedPair) -> Option<ExtendedPair> {
         let stored = self.lookup(&theirs.key)?;
         let Some(roll) = self.digests.roll(&theirs.key).filter(|_| !stored.liveness.deleted) else {
-            let ours = self.encoded(&theirs.key)?;
-            let is_equal = ExtendedPair::from_bytes(ours.clone()).ok()? == *theirs;
-            return if is_equal { None } else { stored.response_to(theirs, ours, now) };
+            let ours = self.shared_pair(&theirs.key)?;
+            return if ours == *theirs { None } else { stored.response_to(theirs, ours, now) };
         };
         let names = roll.newer(&stored.value, &stored.codec.decode_sharing(&theirs.value, &stored.value).ok()?);
         if names.is_empty() { None } else { self.part(&theirs.key, &names) }

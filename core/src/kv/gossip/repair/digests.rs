@@ -2,14 +2,17 @@
 //! [`wire::compact`](crate::wire::compact).
 //!
 //! Each ring entry has its own digest, updated on every change. Any other value has a single digest, which
-//! requires encoding the value and is therefore computed only when a comparison needs it.
+//! requires encoding the value and is therefore computed only when a comparison needs it. The
+//! [`KeyTable`] holds that digest, and this module finds the key for a digest.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use super::sketch::{FIRST_SYMBOLS, Sketch};
 use crate::kv::codec::{Codec as _, KeyCodec};
 use crate::kv::gossip::spread::duplicates::DuplicateFilter;
+use crate::kv::gossip::state::key_table::KeyTable;
 use crate::kv::gossip::state::stored::Stored;
 use crate::kv::heartbeat_tracker::{DigestChanges, HeartbeatTracker};
 use crate::kv::value::Value;
@@ -19,10 +22,31 @@ use crate::wire::compact::Beat;
 const MAX_OUTDATED: usize = 4096;
 
 /// The key, or the entry of a key, that a digest identifies.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Source {
-    pub(crate) key: Arc<str>,
-    pub(crate) entry: Option<Arc<str>>,
+pub(crate) enum Source {
+    Key(Arc<str>),
+    /// Boxed, so that the index stays small for keys.
+    Entry(Box<EntryName>),
+}
+
+pub(crate) struct EntryName {
+    key: Arc<str>,
+    entry: Arc<str>,
+}
+
+impl Source {
+    pub(crate) fn key(&self) -> &Arc<str> {
+        match self {
+            Self::Key(key) => key,
+            Self::Entry(name) => &name.key,
+        }
+    }
+
+    pub(crate) fn entry(&self) -> Option<&Arc<str>> {
+        match self {
+            Self::Key(_) => None,
+            Self::Entry(name) => Some(&name.entry),
+        }
+    }
 }
 
 /// See the [module](self).
@@ -36,7 +60,6 @@ pub(crate) struct Digests {
     former_in_order: VecDeque<u64>,
     /// The trackers of the keys that have a digest for each entry.
     rolls: BTreeMap<Arc<str>, Box<dyn HeartbeatTracker>>,
-    wholes: BTreeMap<Arc<str>, u64>,
     /// Keys whose digest is out of date.
     changed: BTreeSet<Arc<str>>,
 }
@@ -51,7 +74,6 @@ impl Default for Digests {
             former: BTreeMap::new(),
             former_in_order: VecDeque::new(),
             rolls: BTreeMap::new(),
-            wholes: BTreeMap::new(),
             changed: BTreeSet::new(),
         }
     }
@@ -73,9 +95,6 @@ impl Digests {
             self.rolls.extend(codec.roll(key).map(|roll| (key.clone(), roll)));
         }
         let Some(roll) = self.rolls.get_mut(key) else {
-            if deleted {
-                self.whole(key, None);
-            }
             self.changed.insert(key.clone());
             return Vec::new();
         };
@@ -85,32 +104,33 @@ impl Digests {
         if gone.is_empty() && new.is_empty() {
             return Vec::new();
         }
-        for (digest, entry) in &gone {
-            self.remove(*digest, Source { key: key.clone(), entry: Some(entry.clone()) });
+        for (digest, _) in &gone {
+            self.remove(*digest);
         }
         for (digest, entry) in new {
-            self.add(digest, Source { key: key.clone(), entry: Some(entry) });
+            self.add(digest, Source::Entry(Box::new(EntryName { key: key.clone(), entry })));
         }
         gone.into_iter().map(|(digest, _)| digest).collect()
     }
 
-    /// Removes a purged key.
-    pub(crate) fn forget(&mut self, key: &Arc<str>) {
-        self.changed.remove(key);
-        self.whole(key, None);
-        self.rolls.remove(key);
-    }
-
-    /// Marks the digest of a whole value as out of date.
-    pub(crate) fn invalidate(&mut self, key: &Arc<str>) {
-        if self.wholes.contains_key(key) {
-            self.changed.insert(key.clone());
+    /// Records merged heartbeats, so that their repetitions are skipped.
+    pub(crate) fn record_beats(&mut self, beats: &[Beat]) {
+        for beat in beats {
+            self.duplicates.record(*beat, self.sources.len());
         }
     }
 
-    /// Like [`Digests::invalidate`], also for a key that has no digest yet.
+    /// Stops following a purged key.
+    pub(crate) fn forget(&mut self, key: &str) {
+        self.changed.remove(key);
+        self.rolls.remove(key);
+    }
+
+    /// Marks a key's digest as out of date, unless it has one for each entry.
     pub(crate) fn mark_changed(&mut self, key: &Arc<str>) {
-        self.changed.insert(key.clone());
+        if !self.rolls.contains_key(key) {
+            self.changed.insert(key.clone());
+        }
     }
 
     /// Removes and returns the next key whose digest is out of date.
@@ -118,21 +138,17 @@ impl Digests {
         self.changed.pop_first()
     }
 
-    /// Sets or clears the digest of a whole value.
-    pub(crate) fn whole(&mut self, key: &Arc<str>, digest: Option<u64>) {
-        let old = match digest {
-            Some(digest) => self.wholes.insert(key.clone(), digest),
-            None => self.wholes.remove(key),
-        };
+    /// Sets the digest of a whole value, or clears it if `digest` is 0.
+    pub(crate) fn set(&mut self, table: &mut KeyTable, key: &Arc<str>, digest: u64) {
+        let old = table.replace_digest(key, digest);
         if old == digest {
             return;
         }
-        let source = || Source { key: key.clone(), entry: None };
-        if let Some(old) = old {
-            self.remove(old, source());
+        if old != 0 {
+            self.remove(old);
         }
-        if let Some(digest) = digest {
-            self.add(digest, source());
+        if digest != 0 {
+            self.add(digest, Source::Key(key.clone()));
         }
     }
 
@@ -144,10 +160,8 @@ impl Digests {
         }
     }
 
-    fn remove(&mut self, digest: u64, source: Source) {
-        if self.sources.remove(&digest).is_none() {
-            return;
-        }
+    fn remove(&mut self, digest: u64) {
+        let Some(source) = self.sources.remove(&digest) else { return };
         self.duplicates.forget(digest);
         self.sum = self.sum.wrapping_sub(digest);
         self.sketch.toggle(digest, false);
@@ -162,21 +176,14 @@ impl Digests {
     }
 
     /// Returns the digest of a whole value, unless it is out of date.
-    pub(crate) fn current(&self, key: &str) -> Option<u64> {
-        self.wholes.get(key).copied().filter(|_| !self.changed.contains(key))
+    pub(crate) fn current(&self, table: &KeyTable, key: &str) -> Option<u64> {
+        Some(table.digest(key)).filter(|digest| *digest != 0 && !self.changed.contains(key))
     }
 
-    /// Returns the sum of the digests of `keys`, which must be in order, or `None` if one is out of date.
-    pub(crate) fn sum_of<'a>(&self, keys: impl Iterator<Item = &'a Arc<str>>) -> Option<u64> {
-        let mut keys = keys.peekable();
-        let Some(&first) = keys.peek() else { return Some(0) };
-        // Walking both sequences together is several times faster than a lookup for each key.
-        let mut wholes = self.wholes.range(first.clone()..).peekable();
-        keys.try_fold(0_u64, |sum, key| {
-            while wholes.next_if(|(name, _)| *name < key).is_some() {}
-            let digest = wholes.next_if(|(name, _)| *name == key).map_or(0, |(_, digest)| *digest);
-            (!self.changed.contains(key)).then(|| sum.wrapping_add(digest))
-        })
+    /// Iterates over the keys with this prefix whose digest is out of date.
+    pub(crate) fn changed_under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<str>> {
+        let keys = self.changed.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        keys.take_while(move |key| key.starts_with(prefix))
     }
 
     /// Returns the key or entry that currently has this digest.

@@ -52,6 +52,24 @@ impl Fallback {
         self.checksums.forget(peer);
         self.sketches.forget(peer);
     }
+
+    /// Starts the wait for a reply to a comparison. Older members reply only if they have something newer, so their
+    /// silence counts only while heartbeats are overdue.
+    pub(crate) fn await_reply(&mut self, peers: &[Peer], now: Instant, heartbeats_overdue: bool) {
+        let mut recipients = peers.iter().filter(|peer| peer.compact).peekable();
+        let is_expected = recipients.peek().is_some() && (heartbeats_overdue || recipients.all(|peer| peer.pages));
+        self.reply_due = is_expected.then(|| self.reply_due.unwrap_or(now + REPLY_TIMEOUT));
+    }
+
+    /// Requests a transfer with the member `with`, or with the next in turn.
+    pub(crate) fn request_transfer(&mut self, peers: &[Peer], with: Option<&NodeName>) {
+        let is_wanted = |peer: &&Peer| peer.pages && with.is_none_or(|name| peer.name == *name);
+        let candidates: Vec<&Peer> = peers.iter().filter(is_wanted).collect();
+        if let Some(peer) = candidates.get(self.turn % candidates.len().max(1)) {
+            self.transfer_with = Some(peer.name.clone());
+            self.turn = self.turn.wrapping_add(1);
+        }
+    }
 }
 
 impl GossipStore {
@@ -68,14 +86,6 @@ impl GossipStore {
 
     pub(crate) fn peer(&self, name: &NodeName) -> Option<&Peer> {
         self.peers.iter().find(|peer| peer.name == *name)
-    }
-
-    /// Starts the wait for a reply to a comparison. Older members reply only if they have something newer, so their
-    /// silence counts only while heartbeats are overdue.
-    pub(crate) fn await_reply(&mut self, now: Instant, heartbeats_overdue: bool) {
-        let mut recipients = self.peers.iter().filter(|peer| peer.compact).peekable();
-        let is_expected = recipients.peek().is_some() && (heartbeats_overdue || recipients.all(|peer| peer.pages));
-        self.fallback.reply_due = is_expected.then(|| self.fallback.reply_due.unwrap_or(now + REPLY_TIMEOUT));
     }
 
     /// Repeats a comparison that got no reply, and falls back to streams after several.
@@ -115,17 +125,7 @@ impl GossipStore {
         self.comparison.forget_requests();
         self.stats.exchanges += 1;
         self.contents.lock().outputs.push_back(Output::Send(Outbound::PushPull));
-        self.request_transfer(with);
-    }
-
-    /// Requests a transfer with the member `with`, or with the next in turn.
-    pub(crate) fn request_transfer(&mut self, with: Option<&NodeName>) {
-        let is_wanted = |peer: &&Peer| peer.pages && with.is_none_or(|name| peer.name == *name);
-        let candidates: Vec<&Peer> = self.peers.iter().filter(is_wanted).collect();
-        if let Some(peer) = candidates.get(self.fallback.turn % candidates.len().max(1)) {
-            self.fallback.transfer_with = Some(peer.name.clone());
-            self.fallback.turn = self.fallback.turn.wrapping_add(1);
-        }
+        self.fallback.request_transfer(&self.peers, with);
     }
 }
 

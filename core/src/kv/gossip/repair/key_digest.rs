@@ -1,12 +1,13 @@
 //! The digest of a key that is compared as a whole.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::kv::cbor::earlier_releases::beside_earlier_releases;
 use crate::kv::codec::Codec as _;
-use crate::kv::gossip::state::stored::Stored;
+use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::{GossipStore, MergingPeers};
-use crate::kv::pair::KeyValuePair;
 use crate::kv::types::digest_map::digest_of;
 
 /// Maximum total size of the values hashed in one step, in bytes. If more values remain, the comparison is
@@ -28,11 +29,8 @@ impl GossipStore {
     pub(crate) fn update_digests(&mut self) -> bool {
         let mut room = MAX_DIGEST_BYTES;
         while let Some(key) = self.digests.next_changed() {
-            let parts = [self.stored_digest(&key), self.keyless_digest(&key)];
-            let parts = parts.into_iter().flatten();
-            let digest = parts.clone().map(|part| part.digest).reduce(u64::wrapping_add);
-            self.digests.whole(&key, digest);
-            match room.checked_sub(parts.map(|part| part.hashed_bytes.max(MIN_KEY_BYTES)).sum()) {
+            let slot = self.contents.slot(&key);
+            match room.checked_sub(self.update_digest(&key, slot.as_ref())) {
                 Some(left) => room = left,
                 None => return false,
             }
@@ -40,37 +38,54 @@ impl GossipStore {
         true
     }
 
-    fn stored_digest(&self, key: &str) -> Option<PartDigest> {
-        let stored = self.lookup(key)?;
-        let bytes = self.compared_bytes(key, &stored)?;
-        let digest = digest_of([key.as_bytes(), stored.codec.id().as_bytes(), &bytes]) as u64;
+    /// Computes the digest of a key whose current version is `slot`. Returns the bytes that count towards the budget.
+    pub(crate) fn update_digest(&mut self, key: &Arc<str>, slot: Option<&Slot>) -> usize {
+        let parts = [slot.and_then(|slot| self.stored_digest(slot)), self.keyless_digest(key)];
+        let digest = parts.iter().flatten().map(|part| part.digest).fold(0, u64::wrapping_add);
+        self.digests.set(&mut self.contents.lock().entries, key, digest);
+        parts.iter().flatten().map(|part| part.hashed_bytes.max(MIN_KEY_BYTES)).sum()
+    }
+
+    /// Returns a key's digest, unless it is out of date.
+    pub(crate) fn current_digest(&self, key: &str) -> Option<u64> {
+        self.digests.current(&self.contents.lock().entries, key)
+    }
+
+    fn stored_digest(&self, slot: &Slot) -> Option<PartDigest> {
+        let bytes = self.compared_bytes(slot)?;
+        let digest = digest_of([slot.name().as_bytes(), slot.route().id.as_bytes(), &bytes]) as u64;
         // A node that missed a recreation with equal content must learn of it, or its writes would be discarded.
         // Earlier versions do not know the cutoff, so their digests would never match one that includes it.
-        let cutoff = if self.merging_peers == MergingPeers::Annulus { 0 } else { stored.liveness.cutoff };
+        let cutoff = if self.merging_peers == MergingPeers::Annulus { 0 } else { slot.liveness().cutoff };
         Some(PartDigest { digest: digest.wrapping_add_signed(cutoff), hashed_bytes: bytes.len() })
     }
 
     fn keyless_digest(&self, key: &str) -> Option<PartDigest> {
-        let keyless = self.shared_keyless(key).filter(|keyless| self.keeps_removals(&keyless.codec))?;
+        let keyless = self.shared_keyless(key).filter(|keyless| self.retention().keeps_removals(&keyless.codec))?;
         let digest = digest_of([key.as_bytes(), keyless.codec.id().as_bytes(), b"keyless", &keyless.encoded]) as u64;
         Some(PartDigest { digest, hashed_bytes: keyless.encoded.len() })
     }
 
     /// Returns the bytes that stand for a key, or `None` if it has no digest. Removals count only while the removal
     /// window is in force, because nodes otherwise expire them at different times.
-    fn compared_bytes(&self, key: &str, stored: &Stored) -> Option<Bytes> {
+    fn compared_bytes(&self, slot: &Slot) -> Option<Bytes> {
+        let has_earlier = self.is_beside_earlier_version();
+        if let Some(bytes) = slot.packed_without_removals().filter(|_| !has_earlier) {
+            return Some(bytes);
+        }
+
+        let stored = slot.to_stored();
         if stored.liveness.deleted {
-            let is_kept = self.keeps_delete(stored.retained.removed_at, &stored.codec, stored.liveness);
+            let is_kept = self.retention().keeps_delete(stored.retained.removed_at, &stored.codec, stored.liveness);
             return is_kept.then(|| format!("deleted at {}", stored.liveness.millis).into());
         }
 
-        let (compared, left_out) = match self.keeps_removals(&stored.codec) {
+        let (compared, left_out) = match self.retention().keeps_removals(&stored.codec) {
             true => stored.whole().without_tombstones(Some(stored.retained.horizon)),
             false => stored.value.without_tombstones(None),
         };
-        let has_earlier = self.is_beside_earlier_version();
         if left_out == 0 && stored.retained.is_empty() && !has_earlier {
-            return Some(KeyValuePair::from_bytes(self.encoded_stored(key)?).ok()?.value);
+            return Some(self.contents.with_encoding(slot.clone())?.encoded()?.value);
         }
         beside_earlier_releases(has_earlier, || stored.codec.encode(&compared)).ok().map(Bytes::from)
     }

@@ -4,8 +4,6 @@
 //! grows with the fleet, and differs in most comparisons while shards move. So the peer responds to the first copy with
 //! only what that copy lacks. An application's value is always sent whole, because its old removals travel with it.
 
-use bytes::Bytes;
-
 use crate::clock::Now;
 use crate::kv::codec::{Codec as _, Scope};
 use crate::kv::gossip::GossipStore;
@@ -23,7 +21,7 @@ impl GossipStore {
     pub(super) fn count_large_records(&self, digests: &[u64]) -> usize {
         let sources = digests.iter().filter_map(|digest| self.digests.source(*digest));
         let state = self.contents.lock();
-        let keys = sources.filter_map(|source| state.entries.get(&source.key)?.open());
+        let keys = sources.filter_map(|source| state.entries.get(source.key())?.open());
         keys.filter(|stored| stored.is_large_record(stored.size_bound)).count()
     }
 }
@@ -34,12 +32,12 @@ impl Stored {
     }
 
     /// Returns the response to a peer's differing copy of this key: `whole`, the part that the copy lacks, or nothing.
-    pub(super) fn response_to(&self, theirs: &ExtendedPair, whole: Bytes, now: Now) -> Option<Bytes> {
-        if !self.is_large_record(whole.len()) || Liveness::of(theirs, &self.codec) != Ok(self.liveness) {
+    pub(super) fn response_to(&self, theirs: &ExtendedPair, whole: ExtendedPair, now: Now) -> Option<ExtendedPair> {
+        if !self.is_large_record(whole.size()) || Liveness::of(theirs, &self.codec) != Ok(self.liveness) {
             return Some(whole);
         }
         let Ok(copy) = decode(&*self.codec, &theirs.value, Some(&self.value)) else { return Some(whole) };
         let Ok(missing) = combine::merged(&*self.codec, &copy, &self.value, now) else { return Some(whole) };
-        Some(self.pair(&theirs.key, &missing?.change).map_or(whole, |pair| pair.to_bytes()))
+        Some(self.pair(&theirs.key, &missing?.change).unwrap_or(whole))
     }
 }

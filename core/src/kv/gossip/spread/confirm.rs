@@ -7,20 +7,19 @@
 //! store those, the writer [asks about the key's absence](super::absence) instead.
 
 use bytes::{Bytes, BytesMut};
-use prost::Message as _;
 
 use crate::clock::Now;
 use crate::kv::codec::Codec as _;
 use crate::kv::gossip::merge::combine;
 use crate::kv::gossip::merge::keyless::with_keyless;
 use crate::kv::gossip::merge::order::may_precede;
+use crate::kv::gossip::merge::outcome::{Outcome, Source};
 use crate::kv::gossip::merge::receive::decode;
-use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::state::stored::{Stored, is_recent};
-use crate::kv::gossip::{GossipStore, MessageWay, Output};
-use crate::kv::pair::{ExtendedPair, Extension, PairError, append_state};
+use crate::kv::gossip::{GossipStore, Output};
+use crate::kv::pair::{ExtendedPair, PairError, append_state};
 use crate::kv::store::CasOutcome;
 use crate::kv::types::lww_map::micros;
 use crate::kv::value::Value;
@@ -58,16 +57,16 @@ impl Claim {
         self.has_keyless
     }
 
-    /// Returns the pairs of a request for an encoded `pair`.
-    pub(crate) fn pairs(&self, pair: &[u8]) -> Bytes {
-        let asked = Extension { asked_micros: self.asked_micros, ..Extension::default() };
-        framed(&[pair, &asked.encode_to_vec()].concat().into())
+    /// Returns the pairs of a request for `pair`.
+    pub(crate) fn pairs(&self, mut pair: ExtendedPair) -> Bytes {
+        pair.added.asked_micros = self.asked_micros;
+        framed(&pair)
     }
 }
 
-fn framed(pair: &Bytes) -> Bytes {
+fn framed(pair: &ExtendedPair) -> Bytes {
     let mut pairs = BytesMut::new();
-    append_state(&mut pairs, pair);
+    append_state(&mut pairs, &pair.to_bytes());
     pairs.freeze()
 }
 
@@ -159,7 +158,7 @@ impl GossipStore {
             return false;
         }
         let Ok(missing) = stored.merged(change, now) else { return true };
-        let expired = self.expired_before(now, &stored);
+        let expired = self.retention().expired_before(now, &stored);
         missing.and_then(|missing| missing.without_expired(Some(&stored.value), expired)).is_some()
     }
 
@@ -172,28 +171,28 @@ impl GossipStore {
             Some(_) if self.lacks(now, claim) => return None,
             Some(change) => self.with_claimed_keyless(claim, Some(self.pair_with(&claim.key, change)?))?,
         };
-        self.request(id, claim.pairs(&pair))
+        self.request(id, claim.pairs(pair))
     }
 
-    /// Returns the encoded pair of the claimed key's whole state, which may be its absence.
-    pub(crate) fn claimed_state(&self, claim: &Claim) -> Option<Bytes> {
+    /// Returns the pair of the claimed key's whole state, which may be its absence.
+    pub(crate) fn claimed_state(&self, claim: &Claim) -> Option<ExtendedPair> {
         let key = &claim.key;
-        if self.knows(key) {
-            return self.with_claimed_keyless(claim, Some(self.encoded_stored(key)?));
+        if let Some(slot) = self.contents.slot(key) {
+            return self.with_claimed_keyless(claim, Some(self.contents.with_encoding(slot)?.pair().ok()?));
         }
-        let absence = || Some(ExtendedPair::absent(key, self.codecs.of_key(key)?.id()).to_bytes());
+        let absence = || Some(ExtendedPair::absent(key, self.codecs.of_key(key)?.id()));
         self.with_claimed_keyless(claim, None).or_else(absence)
     }
 
-    fn with_claimed_keyless(&self, claim: &Claim, pair: Option<Bytes>) -> Option<Bytes> {
+    fn with_claimed_keyless(&self, claim: &Claim, pair: Option<ExtendedPair>) -> Option<ExtendedPair> {
         // The tombstones of a claimed removal become keyless if an earlier delete arrives meanwhile.
         let keyless = if claim.has_keyless { self.keyless(&claim.key) } else { self.shared_keyless(&claim.key) };
         with_keyless(&claim.key, pair, keyless)
     }
 
-    fn pair_with(&self, key: &str, change: &Value) -> Option<Bytes> {
+    fn pair_with(&self, key: &str, change: &Value) -> Option<ExtendedPair> {
         let stored = self.lookup(key)?;
-        Some(stored.pair(key, stored.repeatable(change)).ok()?.to_bytes())
+        stored.pair(key, stored.repeatable(change)).ok()
     }
 
     fn request(&self, id: u64, pairs: Bytes) -> Option<Bytes> {
@@ -217,7 +216,7 @@ impl GossipStore {
         let response =
             if states_absence { self.response_to_absence(now, &sent) } else { self.merge_claimed(now, &sent) };
         if matches!(response, Response::SendState)
-            && let Some((from, pair)) = local.zip(self.encoded(&sent.key))
+            && let Some((from, pair)) = local.zip(self.shared_pair(&sent.key))
         {
             let body = CompactMessage::Entries { is_response: true, pairs: framed(&pair) };
             let bytes = Compact { from, body }.encode();
@@ -227,42 +226,44 @@ impl GossipStore {
     }
 
     fn merge_claimed(&mut self, now: Now, pair: &ExtendedPair) -> Response {
-        let refused = self.stats.entries_refused;
-        self.merge_pair(now, Ok(pair.clone()), Origin::Remote, MessageWay::Broadcast);
-        if self.stats.entries_refused != refused || !self.holds_keyless_of(now, pair) {
+        let result = self.merge_pair(now, Some(pair), Source::Broadcast);
+        if result == Ok(Outcome::Refused) || !self.holds_keyless_of(now, pair) {
             return Response::None;
         }
         if pair.is_absent() && !pair.added.keyless_tombstones.is_empty() {
             return Response::Acknowledge;
         }
-        self.lookup(&pair.key).map_or(Response::None, |stored| self.response(now, &stored, pair))
+        let stored = self.lookup(&pair.key).filter(|_| !self.codecs.faults().in_quarantine(&pair.key, now.mono));
+        stored.map_or(Response::None, |stored| Response::after_merge(now, &stored, pair))
     }
+}
 
+impl Response {
     /// Decides on a request by comparing its pair with the key after the merge. That is simpler than tracking the many
     /// reasons why a pair can be dropped.
-    fn response(&self, now: Now, stored: &Stored, pair: &ExtendedPair) -> Response {
+    fn after_merge(now: Now, stored: &Stored, pair: &ExtendedPair) -> Self {
         let held = stored.liveness;
-        let Ok(sent) = Liveness::of(pair, &stored.codec) else { return Response::None };
+        let Ok(sent) = Liveness::of(pair, &stored.codec) else { return Self::None };
         let latest = held.merge(sent, &stored.codec);
-        if stored.codec.id() != pair.codec || self.codecs.faults().in_quarantine(&pair.key, now.mono) {
-            return Response::None;
+        if stored.codec.id() != pair.codec {
+            return Self::None;
         }
         if latest.splits(sent) {
-            return Response::SendState;
+            return Self::SendState;
         }
         if latest != held {
-            return Response::None;
+            return Self::None;
         }
 
         // Earlier releases give no time, and would not repeat their change.
         let asked = pair.added.asked_micros;
         let unless_earlier =
             |event: i64| match asked > 0 && stored.codec.holds_values() && may_precede(event, asked, now) {
-                true => Response::SendState,
-                false => Response::Acknowledge,
+                true => Self::SendState,
+                false => Self::Acknowledge,
             };
         if sent.deleted {
-            return if held.deleted { Response::Acknowledge } else { unless_earlier(held.since_micros) };
+            return if held.deleted { Self::Acknowledge } else { unless_earlier(held.since_micros) };
         }
         if held.ignores(sent) {
             return unless_earlier(held.delete_time());
@@ -272,12 +273,12 @@ impl GossipStore {
             true => Ok(stored.value.clone()),
             false => decode(&*stored.codec, &pair.value, Some(&stored.value)),
         };
-        let Ok(value) = value else { return Response::None };
+        let Ok(value) = value else { return Self::None };
         if !stored.is_old_delete() && !matches!(combine::merged(&*stored.codec, stored.whole(), &value, now), Ok(None))
         {
-            return Response::None;
+            return Self::None;
         }
         let removal = if held.deleted { Some(held.delete_time()) } else { stored.whole().removal_of(&value) };
-        removal.map_or(Response::Acknowledge, unless_earlier)
+        removal.map_or(Self::Acknowledge, unless_earlier)
     }
 }

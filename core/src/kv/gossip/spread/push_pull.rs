@@ -9,22 +9,23 @@ use crate::clock::Now;
 use crate::cold::ColdSort as _;
 use crate::kv::codec::Route;
 use crate::kv::gossip::merge::keyless::with_keyless;
-use crate::kv::gossip::state::Origin;
-use crate::kv::gossip::{GossipStore, LeftOut, LocalState, MessageWay};
-use crate::kv::pair::{STATE_FRAME, StatePairs, append_state, read_state};
+use crate::kv::gossip::merge::outcome::Source;
+use crate::kv::gossip::state::slot::Slot;
+use crate::kv::gossip::{GossipStore, LeftOut, LocalState};
+use crate::kv::pair::{ExtendedPair, STATE_FRAME, StatePairs, append_state, read_state};
 
 /// The unmerged remainder of a peer's state. See [`GossipStore::begin_state`].
 #[derive(Debug)]
 pub struct IncomingState {
     pairs: StatePairs,
-    origin: Origin,
+    source: Source,
 }
 
 impl IncomingState {
     /// Returns `true` if the state was received as part of a join.
     #[must_use]
     pub fn is_join(&self) -> bool {
-        self.origin == Origin::RemoteQuiet
+        self.source == Source::Bulk
     }
 }
 
@@ -34,8 +35,8 @@ impl GossipStore {
     pub fn begin_state(&mut self, bytes: Bytes, join: bool) -> IncomingState {
         self.stats.states += 1;
         self.stats.state_bytes += bytes.len() as u64;
-        let origin = if join { Origin::RemoteQuiet } else { Origin::Remote };
-        IncomingState { pairs: read_state(bytes, self.config.max_keys_with_reserve()), origin }
+        let source = if join { Source::Bulk } else { Source::PushPull };
+        IncomingState { pairs: read_state(bytes, self.config.max_keys_with_reserve()), source }
     }
 
     /// Like [`GossipStore::begin_state`], for the pairs of a [transfer](crate::kv::gossip::transfer). New keys are not
@@ -43,7 +44,7 @@ impl GossipStore {
     #[must_use]
     pub const fn begin_page(pairs: Bytes) -> IncomingState {
         // Keys beyond `max_keys` are read too, so that they are reported as dropped.
-        IncomingState { pairs: read_state(pairs, usize::MAX), origin: Origin::RemoteQuiet }
+        IncomingState { pairs: read_state(pairs, usize::MAX), source: Source::Bulk }
     }
 
     /// Merges the next pair, or returns `false` if none is left. The store may be used freely between calls.
@@ -51,7 +52,7 @@ impl GossipStore {
         let pair = state.pairs.extended().next();
         let some = pair.is_some();
         if let Some(pair) = pair {
-            self.merge_pair(now, pair, state.origin, MessageWay::PushPull);
+            let _ = self.merge_pair(now, pair.as_ref().ok(), state.source);
         }
         self.contents.lock().stats = self.stats;
         some
@@ -71,7 +72,7 @@ impl GossipStore {
     /// out, it is therefore the largest values.
     #[must_use]
     pub fn local_state_within(&self, limit: usize, ours: bool) -> LocalState {
-        self.state_of(limit, |route| ours || !self.is_annulus_only(route))
+        self.state_of(limit, |route| ours || !self.config.is_annulus_only(route))
     }
 
     /// Like [`GossipStore::local_state_within`], for a peer that [transfers pages](crate::kv::gossip::transfer). The
@@ -89,19 +90,19 @@ impl GossipStore {
     }
 
     fn state_of(&self, limit: usize, is_wanted: impl Fn(&Route) -> bool) -> LocalState {
-        let mut entries: Vec<_> = self
-            .encoded_entries(is_wanted)
-            .into_iter()
-            .flat_map(|(key, pair)| self.with_readable_copy(&key, pair).map(move |bytes| (key.clone(), bytes)))
-            .map(|(key, bytes)| (!self.codecs.goes_first(&key), bytes.len(), key, bytes))
-            .collect();
-        entries.sort_by(|a, b| (a.0, a.1, &a.2).cmp(&(b.0, b.1, &b.2)));
+        let mut pairs = Vec::new();
+        for key in self.wanted_keys(is_wanted) {
+            pairs.extend(self.shared_pair(&key).into_iter().flat_map(|pair| self.with_readable_copy(&key, pair)));
+        }
+        pairs.sort_by_cached_key(|pair| (!self.codecs.goes_first(&pair.key), pair.size(), pair.key.clone()));
+
         let mut state = BytesMut::new();
         let mut left_out = Vec::new();
-        for (_, size, key, bytes) in entries {
+        for pair in pairs {
+            let size = pair.size();
             let fits = state.len().saturating_add(STATE_FRAME).saturating_add(size) <= limit;
-            if !(fits && append_state(&mut state, &bytes)) {
-                left_out.push(LeftOut { key, size });
+            if !(fits && append_state(&mut state, &pair.to_bytes())) {
+                left_out.push(LeftOut { key: pair.key.as_str().into(), size });
             }
         }
         left_out.cold_sort_by(|a, b| b.size.cmp(&a.size).then_with(|| b.key.cmp(&a.key)));
@@ -116,39 +117,28 @@ impl GossipStore {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let key = {
             let state = self.contents.lock();
-            let mut behind = state.entries.range::<str, _>((from, Bound::Unbounded));
+            let mut behind = state.entries.starting_at(from);
             behind.find(|(_, slot)| slot.open().is_some_and(|stored| stored.encoded.is_none()))?.0.clone()
         };
-        self.encoded_stored(&key);
+        self.encoded_slot(&key);
         Some(key)
     }
 
-    /// Returns the encoded pairs of the wanted keys, and caches the encodings.
-    pub(crate) fn encoded_entries(&self, is_wanted: impl Fn(&Route) -> bool) -> Vec<(Arc<str>, Bytes)> {
-        let keys: Vec<_> = {
-            let state = self.contents.lock();
-            let known = state.entries.iter().map(|(key, slot)| (key, slot.route()));
-            let unknown = state.keyless.iter().filter(|(key, _)| state.entries.get(key).is_none());
-            let routes = known.chain(unknown.map(|(key, keyless)| (key, &keyless.codec.route)));
-            routes.filter(|(_, route)| is_wanted(route)).map(|(key, _)| key.clone()).collect()
-        };
-        keys.into_iter().filter_map(|key| Some((key.clone(), self.encoded(&key)?))).collect()
+    fn wanted_keys(&self, is_wanted: impl Fn(&Route) -> bool) -> Vec<Arc<str>> {
+        let state = self.contents.lock();
+        let known = state.entries.iter().map(|(key, slot)| (key, slot.route()));
+        let unknown = state.keyless.iter().filter(|(key, _)| state.entries.get(key).is_none());
+        let routes = known.chain(unknown.map(|(key, keyless)| (key, &keyless.codec.route)));
+        routes.filter(|(_, route)| is_wanted(route)).map(|(key, _)| key.clone()).collect()
     }
 
-    /// Returns the encoded pair that peers get for a key.
-    pub(crate) fn encoded(&self, key: &str) -> Option<Bytes> {
-        with_keyless(key, self.encoded_stored(key), self.shared_keyless(key))
+    /// Returns the pair that peers get for a key, and caches its encoding.
+    pub(crate) fn shared_pair(&self, key: &str) -> Option<ExtendedPair> {
+        with_keyless(key, self.encoded_slot(key).and_then(|slot| slot.pair().ok()), self.shared_keyless(key))
     }
 
-    /// Returns the encoded pair of a key without its keyless tombstones, and caches it.
-    pub(crate) fn encoded_stored(&self, key: &str) -> Option<Bytes> {
-        if let Some(bytes) = self.contents.lock().entries.get(key)?.encoded() {
-            return Some(bytes);
-        }
-        // A stored value should always encode. If one does not, skip it so that other keys are unaffected.
-        let pair = self.lookup(key)?.whole_pair(key).ok()?;
-        let bytes = pair.to_bytes();
-        self.contents.lock().encoded(key, bytes.clone(), pair.value.len());
-        Some(bytes)
+    /// Returns a key with its encoding, which stays cached.
+    pub(crate) fn encoded_slot(&self, key: &str) -> Option<Slot> {
+        self.contents.with_encoding(self.contents.slot(key)?)
     }
 }

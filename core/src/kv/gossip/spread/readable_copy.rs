@@ -1,22 +1,25 @@
 //! Keeps one undecodable entry from hiding a whole key from members of earlier releases.
 
-use bytes::Bytes;
-
 use crate::kv::cbor::earlier_releases::beside_earlier_releases;
 use crate::kv::gossip::GossipStore;
+use crate::kv::pair::ExtendedPair;
 
 impl GossipStore {
     /// Returns the pairs to send for a key: `pair`, preceded by a copy without the undecodable entries if a member may
     /// reject it because of them.
-    pub(crate) fn with_readable_copy(&self, key: &str, pair: Bytes) -> impl Iterator<Item = Bytes> + use<> {
+    pub(crate) fn with_readable_copy(
+        &self,
+        key: &str,
+        pair: ExtendedPair,
+    ) -> impl Iterator<Item = ExtendedPair> + use<> {
         self.readable_copy(key).into_iter().chain([pair])
     }
 
-    fn readable_copy(&self, key: &str) -> Option<Bytes> {
+    fn readable_copy(&self, key: &str) -> Option<ExtendedPair> {
         if !self.is_beside_earlier_version() {
             return None;
         }
         let stored = self.lookup(key).filter(|stored| stored.value.undecodable().is_some())?;
-        beside_earlier_releases(true, || stored.pair(key, &stored.value)).ok().map(|pair| pair.to_bytes())
+        beside_earlier_releases(true, || stored.pair(key, &stored.value)).ok()
     }
 }

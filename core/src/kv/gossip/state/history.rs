@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::clock::Now;
-use crate::kv::codec::Codec;
-use crate::kv::gossip::{GossipConfig, GossipStore};
+use crate::kv::codec::{Codec, Codecs};
+use crate::kv::gossip::{Contents, GossipConfig, GossipStore};
 use crate::kv::pair::{KeyValuePair, read_state};
 use crate::kv::value::Value;
 
@@ -134,15 +134,23 @@ impl History {
     }
 }
 
-impl GossipStore {
+/// Adds messages to the history.
+#[derive(Clone, Copy)]
+pub(crate) struct Recorder<'a> {
+    config: &'a GossipConfig,
+    codecs: &'a Codecs,
+    contents: &'a Contents,
+}
+
+impl Recorder<'_> {
     /// Returns `true` if the history is enabled.
-    pub(crate) const fn history_enabled(&self) -> bool {
+    pub(crate) const fn is_enabled(&self) -> bool {
         self.config.history_bytes > 0
     }
 
     /// Returns the key's version before a message is merged, or 0 if the history is disabled.
     pub(crate) fn version_before(&self, key: &str) -> u64 {
-        if self.history_enabled() { self.contents.current_version(key) } else { 0 }
+        if self.is_enabled() { self.contents.current_version(key) } else { 0 }
     }
 
     /// Records a received message. `before` is the key's version before the merge.
@@ -154,7 +162,7 @@ impl GossipStore {
         names: &[String],
         before: u64,
     ) {
-        if !self.history_enabled() {
+        if !self.is_enabled() {
             return;
         }
         let after = self.contents.current_version(&pair.key);
@@ -164,7 +172,7 @@ impl GossipStore {
 
     /// Records received compact heartbeats.
     pub(crate) fn record_heartbeats(&self, now: Now, key: &str, before: u64, beats: &[(Arc<str>, i64)]) {
-        if !self.history_enabled() {
+        if !self.is_enabled() {
             return;
         }
         let Some(codec) = self.codecs.of_key(key) else { return };
@@ -176,7 +184,7 @@ impl GossipStore {
 
     /// Returns the entry names in a pair, or nothing if the history is disabled.
     pub(crate) fn names_in(&self, pair: &KeyValuePair) -> Vec<String> {
-        if !self.history_enabled() {
+        if !self.is_enabled() {
             return Vec::new();
         }
         let codec = self.codecs.key_codec_with_id(&pair.key, &pair.codec);
@@ -194,7 +202,7 @@ impl GossipStore {
         names: &[String],
         version: u64,
     ) {
-        if !self.history_enabled() {
+        if !self.is_enabled() {
             return;
         }
         let entries = names.len();
@@ -205,23 +213,29 @@ impl GossipStore {
         self.contents.lock().history.add(direction, message);
     }
 
-    /// Counts a state sent in a push/pull, and records its keys if the history is enabled.
-    pub fn state_sent(&mut self, now: Now, state: &Bytes) {
-        self.stats.states_sent += 1;
-        self.stats.state_bytes_sent += state.len() as u64;
-        self.record_sent_pairs(now, MessageWay::PushPull, state);
-        self.contents.lock().stats = self.stats;
-    }
-
     /// Records a sequence of sent pairs.
     pub(crate) fn record_sent_pairs(&self, now: Now, way: MessageWay, pairs: &Bytes) {
-        if !self.history_enabled() {
+        if !self.is_enabled() {
             return;
         }
         for pair in read_state(pairs.clone(), self.config.max_keys_with_reserve()).flatten() {
             let version = self.contents.current_version(&pair.key);
             self.record(now, Direction::Sent, way, &pair, &self.names_in(&pair), version);
         }
+    }
+}
+
+impl GossipStore {
+    pub(crate) fn recorder(&self) -> Recorder<'_> {
+        Recorder { config: &self.config, codecs: &self.codecs, contents: &self.contents }
+    }
+
+    /// Counts a state sent in a push/pull, and records its keys if the history is enabled.
+    pub fn state_sent(&mut self, now: Now, state: &Bytes) {
+        self.stats.states_sent += 1;
+        self.stats.state_bytes_sent += state.len() as u64;
+        self.recorder().record_sent_pairs(now, MessageWay::PushPull, state);
+        self.contents.lock().stats = self.stats;
     }
 }
 

@@ -40,7 +40,7 @@ impl Journal {
         if self.changed.is_empty() || self.changed_since.is_none() {
             self.changed_since = Some(now.mono);
         }
-        if origin == Origin::Local || !self.is_leaving {
+        if origin.is_local || !self.is_leaving {
             self.advance(now);
         }
     }

@@ -96,11 +96,9 @@ impl KeylessTable {
         scope: &'a Scope,
         after: &'a str,
     ) -> impl Iterator<Item = (&'a Arc<str>, &'a Keyless)> {
-        let name = scope.name.as_str();
-        let start = if after < name { Bound::Included(name) } else { Bound::Excluded(after) };
         self.by_key
-            .range::<str, _>((start, Bound::Unbounded))
-            .take_while(move |(key, _)| key.starts_with(name))
+            .range::<str, _>((scope.start_after(after), Bound::Unbounded))
+            .take_while(|(key, _)| key.starts_with(&scope.name))
             .filter(|(key, keyless)| scope.contains(key, &keyless.codec.route.id))
     }
 }

@@ -57,6 +57,11 @@ impl Liveness {
         Ok(event.with_exact_times(delete, since, codec))
     }
 
+    /// Returns the liveness of an application's key that was created once, and never deleted.
+    pub(crate) const fn first_creation(millis: i64) -> Self {
+        Self { millis, deleted: false, cutoff: 0, delete_micros: 0, since_micros: start_of(millis) }
+    }
+
     /// Returns the fields that a pair needs beside the time of the event.
     pub(crate) fn extension(self) -> Extension {
         Extension {

@@ -64,9 +64,6 @@ impl Stored {
     }
 
     pub(crate) fn raise_horizon(&mut self, horizon: i64) {
-        if horizon > self.retained.horizon {
-            self.retained.horizon = horizon;
-            self.encoded = None;
-        }
+        self.retained.horizon = self.retained.horizon.max(horizon);
     }
 }

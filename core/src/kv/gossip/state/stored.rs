@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::liveness::Liveness;
 use super::retained::Retained;
 use crate::clock::Now;
-use crate::kv::codec::{Codec, CodecError, KeyCodec};
+use crate::kv::codec::{Codec, CodecError, KeyCodec, Route};
 use crate::kv::pair::{ExtendedPair, Extension, KeyValuePair, MAX_VALUE_LEN};
 use crate::kv::value::{NoContent, Value};
 
@@ -29,8 +29,8 @@ pub(crate) struct Stored {
     pub(crate) version: u64,
     /// An approximate upper bound on the encoded size. Avoids encoding the whole value to check the limits.
     pub(crate) size_bound: usize,
-    /// The encoded pair, cached for push/pull and cleared on every change.
-    pub(crate) encoded: Option<Bytes>,
+    /// Cached for peers, digests and the disk, and cleared on every change.
+    pub(crate) encoded: Option<Encoding>,
     /// Whether the last sweep left nothing for the next one, and the value has not changed since.
     pub(crate) settled: bool,
     /// The Unix second in which expired tombstones were last removed.
@@ -39,6 +39,34 @@ pub(crate) struct Stored {
     pub(crate) tombstones: u64,
     /// Recent local changes.
     pub(crate) own: Option<OwnChange>,
+}
+
+/// The encoded content of a key.
+#[derive(Clone)]
+pub(crate) struct Encoding {
+    pub(crate) value: Bytes,
+    pub(crate) old_tombstones: Bytes,
+}
+
+impl Encoding {
+    pub(super) fn into_pair(
+        self,
+        key: &str,
+        route: &Route,
+        liveness: Liveness,
+        horizon_secs: i64,
+        no_content: bool,
+    ) -> ExtendedPair {
+        let pair = KeyValuePair {
+            key: key.to_owned(),
+            value: self.value,
+            codec: route.id.clone(),
+            deleted: liveness.deleted,
+            update_time_millis: liveness.millis,
+        };
+        let added = Extension { horizon_secs, no_content, old_tombstones: self.old_tombstones, ..liveness.extension() };
+        ExtendedPair { pair, added }
+    }
 }
 
 /// This node's recent changes to one key, joined into one value so that they can be repeated.
@@ -69,38 +97,30 @@ impl Stored {
 
     /// Returns a pair that carries `value`, which is all or part of the stored value.
     pub(crate) fn pair(&self, key: &str, value: &Value) -> Result<ExtendedPair, CodecError> {
-        // An unreadable value has the same type. In a live key, it must fail to encode.
-        let is_dropped = self.liveness.deleted && value.is::<NoContent>();
-        let bytes = if is_dropped { Bytes::new() } else { self.codec.encode(value)?.into() };
-        Ok(self.pair_of(key, bytes))
+        Ok(self.pair_of(key, self.encode_part(value)?))
     }
 
-    /// Returns a pair that carries the value and its old tombstones.
-    pub(crate) fn whole_pair(&self, key: &str) -> Result<ExtendedPair, CodecError> {
-        let mut pair = self.pair(key, &self.value)?;
-        let old = self.old_tombstones().map(|old| self.codec.encode(&old)).transpose()?.unwrap_or_default();
-        // If the value has outgrown its old tombstones, the next sweep drops them.
-        if pair.value.len() + old.len() <= MAX_VALUE_LEN {
-            pair.added.old_tombstones = old.into();
+    fn encode_part(&self, value: &Value) -> Result<Bytes, CodecError> {
+        // An unreadable value has the same type. In a live key, it must fail to encode.
+        if self.liveness.deleted && value.is::<NoContent>() {
+            return Ok(Bytes::new());
         }
-        Ok(pair)
+        Ok(self.codec.encode(value)?.into_boxed_slice().into())
+    }
+
+    /// Encodes the value and its old tombstones.
+    pub(crate) fn encode(&self) -> Result<Encoding, CodecError> {
+        let value = self.encode_part(&self.value)?;
+        let old = self.old_tombstones().map(|old| self.encode_part(&old)).transpose()?;
+        // If the value has outgrown its old tombstones, the next sweep drops them.
+        let old_tombstones = old.filter(|old| value.len() + old.len() <= MAX_VALUE_LEN).unwrap_or_default();
+        Ok(Encoding { value, old_tombstones })
     }
 
     /// Builds a pair from an encoded value.
     pub(crate) fn pair_of(&self, key: &str, value: Bytes) -> ExtendedPair {
-        let pair = KeyValuePair {
-            key: key.to_owned(),
-            value,
-            codec: self.codec.id().to_owned(),
-            deleted: self.liveness.deleted,
-            update_time_millis: self.liveness.millis,
-        };
-        let added = Extension {
-            horizon_secs: self.retained.horizon,
-            no_content: self.is_old_delete(),
-            ..self.liveness.extension()
-        };
-        ExtendedPair { pair, added }
+        let encoding = Encoding { value, old_tombstones: Bytes::new() };
+        encoding.into_pair(key, &self.codec.route, self.liveness, self.retained.horizon, self.is_old_delete())
     }
 
     /// Returns `true` if the pair is byte-identical to the cached encoding, as most pairs in a push/pull are.
@@ -108,9 +128,9 @@ impl Stored {
         // Earlier releases drop the exact times.
         let is_same_event = self.liveness.millis == liveness.millis && self.liveness.deleted == liveness.deleted;
         let is_known = is_same_event && self.liveness.merge(liveness, &self.codec) == self.liveness;
-        let encoded = self.encoded.as_ref().filter(|encoded| is_known && encoded.len() > pair.value.len());
-        let known = encoded.and_then(|encoded| ExtendedPair::from_bytes(encoded.clone()).ok());
-        known.is_some_and(|known| known.value == pair.value && known.added.old_tombstones == pair.added.old_tombstones)
+        let is_equal =
+            |known: &Encoding| known.value == pair.value && known.old_tombstones == pair.added.old_tombstones;
+        is_known && self.encoded.as_ref().is_some_and(is_equal)
     }
 }
 

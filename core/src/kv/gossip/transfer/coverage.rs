@@ -54,7 +54,7 @@ impl GossipStore {
         scopes.retain(|local| !coverage.scopes.iter().any(|remote| includes(remote, local)));
 
         let state = self.contents.lock();
-        let mut keys = scopes.iter().flat_map(|scope| state.in_scope(scope, ""));
+        let mut keys = scopes.iter().flat_map(|scope| state.entries.in_scope(scope, ""));
         let found = keys.find(|(key, slot)| !slot.liveness().deleted && coverage.omits(key, &slot.route().id));
         found.map(|(key, _)| key.to_string())
     }

@@ -131,7 +131,7 @@ impl Transfers {
         // Cache the local encoding, which the disk needs anyway. If the broadcast has already brought the change, the
         // merge then finds equal bytes and need not decode the peer's copy.
         if let Some(key) = &key {
-            store.encoded_stored(key);
+            store.encoded_slot(key);
         }
         // A disk that is being handed over must not become the only one with a change.
         if store.merge_acked_pair(now, pair, &peer, Some(self.name.clone())) && !self.review.is_handing_over {
@@ -143,7 +143,7 @@ impl Transfers {
         let Some(disk) = self.disk.as_mut().filter(|disk| disk.waiters.len() < MAX_WAITERS) else { return };
         match &waiter.key {
             Some(key) => {
-                let replica = Scope::of_key(&store.codecs, key).and_then(|scope| self.replicas.get_mut(&scope));
+                let replica = Scope::shared_by(&store.codecs, key).and_then(|scope| self.replicas.get_mut(&*scope));
                 let Some(replica) = replica.filter(|replica| !replica.saved.is_pending()) else { return };
                 // The disk now answers for this change, even if the node is leaving or has not flipped yet.
                 replica.saved.record.was_primary = true;
@@ -226,7 +226,7 @@ impl Disk {
         }
 
         let is_writable = |key: &str| {
-            let replica = Scope::of_key(&store.codecs, key).and_then(|scope| replicas.get(&scope));
+            let replica = Scope::shared_by(&store.codecs, key).and_then(|scope| replicas.get(&*scope));
             replica.is_some_and(|replica| replica.saved.phase == Phase::Writing)
         };
         // A caller whose key is still loading, or was just deleted, gets no response, and asks again.

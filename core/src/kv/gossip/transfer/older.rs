@@ -12,9 +12,9 @@ use bytes::{Bytes, BytesMut};
 
 use crate::clock::Now;
 use crate::kv::codec::{Codec as _, Scope};
+use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::merge::outcome::Source;
 use crate::kv::gossip::repair::sketch::MAX_SYMBOLS;
-use crate::kv::gossip::state::Origin;
-use crate::kv::gossip::{GossipStore, MessageWay};
 use crate::kv::pair::{ExtendedPair, KeyValuePair, MAX_PAIR_LEN, append_state, read_state};
 use crate::kv::types::digest_map::digest_of;
 use crate::wire::NodeName;
@@ -174,8 +174,9 @@ impl OlderFetch {
             // The member may lack the types of the scopes that it has not sent.
             let state = store.contents.lock();
             let unsent = self.scopes.iter().filter(|scope| !self.held.contains(scope));
-            let keys = unsent.flat_map(|scope| state.in_scope(scope, ""));
-            let digests: BTreeSet<u64> = keys.filter_map(|(key, _)| store.digests.current(key)).collect();
+            let keys = unsent.flat_map(|scope| state.entries.in_scope(scope, ""));
+            let digests: BTreeSet<u64> =
+                keys.filter_map(|(key, _)| store.digests.current(&state.entries, key)).collect();
             digests.into_iter().for_each(|digest| sketch.toggle(digest, false));
             sketch.differences(symbols)
         });
@@ -192,7 +193,7 @@ impl OlderFetch {
             let was_absent = is_absent(store, &key);
             self.note_scope(&pair);
             arrived.insert(likely_digest(&pair));
-            store.merge_pair(now, Ok(pair), Origin::RemoteQuiet, MessageWay::Repair);
+            let _ = store.merge_pair(now, Some(&pair), Source::Fetch);
             if was_absent && !is_absent(store, &key) {
                 self.progress_at = now.mono;
                 self.name_attempts = 0;

@@ -10,6 +10,7 @@ use crate::cold::ColdSort as _;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::state::State;
+use crate::kv::gossip::state::key_table::Total;
 use crate::kv::gossip::state::slot::Slot;
 use crate::kv::pair::{STATE_FRAME, append_state};
 
@@ -17,12 +18,14 @@ impl GossipStore {
     /// Summarizes the local copy of a scope. The caller fills in the node's standing.
     pub(super) fn summary(&self, scope: &Scope) -> Summary {
         let state = self.contents.lock();
-        let keys = || state.in_scope(scope, "").map(|(key, _)| key);
-        let keyless = || self.only_keyless(&state, scope, "");
-        let sum = || Some(self.digests.sum_of(keys())?.wrapping_add(self.digests.sum_of(keyless())?));
+        let keyless = self.only_keyless(&state, scope, "").map(|key| Total::of_key(state.entries.digest(key)));
+        let total = keyless.fold(state.entries.total(scope), Total::plus);
+        let is_in_scope =
+            |key: &Arc<str>| state.entries.get(key).is_none_or(|slot| scope.contains(key, &slot.route().id));
+        let is_current = !self.is_loading && !self.digests.changed_under(&scope.name).any(is_in_scope);
         Summary {
-            keys: keys().chain(keyless()).count() as u64,
-            sum: if self.is_loading { None } else { sum() },
+            keys: total.keys,
+            sum: is_current.then_some(total.sum),
             max_keys: self.config.max_keys as u64,
             max_bytes: self.config.max_bytes as u64,
             ..Summary::default()
@@ -33,13 +36,13 @@ impl GossipStore {
     pub(super) fn keys_as_of(&self, scope: &Scope, unix_millis: i64) -> u64 {
         let existed = |slot: &Slot| slot.liveness().deleted || slot.liveness().millis <= unix_millis;
         let state = self.contents.lock();
-        let known = state.in_scope(scope, "").filter(|(_, slot)| existed(slot)).map(|(key, _)| key);
+        let known = state.entries.in_scope(scope, "").filter(|(_, slot)| existed(slot)).map(|(key, _)| key);
         known.chain(self.only_keyless(&state, scope, "")).count() as u64
     }
 
     /// Returns `true` if the scope has any key, even a deleted one.
     pub(super) fn has_keys(&self, scope: &Scope) -> bool {
-        self.contents.lock().in_scope(scope, "").next().is_some()
+        self.contents.lock().entries.in_scope(scope, "").next().is_some()
     }
 
     /// Builds the request for the page that follows the key `after`. `keys` are the local [next keys](Self::next_keys).
@@ -48,7 +51,7 @@ impl GossipStore {
             scope: scope.clone(),
             after: after.to_owned(),
             until: keys.get(MAX_PAGE_KEYS - 1).map(ToString::to_string),
-            digests: keys.iter().filter_map(|key| self.digests.current(key)).collect(),
+            digests: keys.iter().filter_map(|key| self.current_digest(key)).collect(),
             max_bytes: max_bytes as u64,
         }
     }
@@ -60,7 +63,7 @@ impl GossipStore {
 
         let mut keys = self.next_keys(&request.scope, &request.after);
         keys.retain(|key| request.until.as_deref().is_none_or(|until| **key <= *until));
-        let differs = |key: &&Arc<str>| self.digests.current(key).is_none_or(|digest| !known.contains(&digest));
+        let differs = |key: &&Arc<str>| self.current_digest(key).is_none_or(|digest| !known.contains(&digest));
         let mut unsent: VecDeque<Arc<str>> = keys.iter().filter(differs).cloned().collect();
 
         let max_bytes = usize::try_from(request.max_bytes).unwrap_or(usize::MAX).min(self.config.page_bytes);
@@ -76,11 +79,11 @@ impl GossipStore {
     pub(super) fn take_pairs(&self, keys: &mut VecDeque<Arc<str>>, max_bytes: usize) -> Bytes {
         let mut pairs = BytesMut::new();
         while let Some(key) = keys.front() {
-            if let Some(pair) = self.encoded(key) {
-                if !pairs.is_empty() && pairs.len() + STATE_FRAME + pair.len() > max_bytes {
+            if let Some(pair) = self.shared_pair(key) {
+                if !pairs.is_empty() && pairs.len() + STATE_FRAME + pair.size() > max_bytes {
                     break;
                 }
-                append_state(&mut pairs, &pair);
+                append_state(&mut pairs, &pair.to_bytes());
             }
             keys.pop_front();
         }
@@ -90,7 +93,7 @@ impl GossipStore {
     /// Returns as many of the keys that follow `after` as one page compares.
     pub(super) fn next_keys(&self, scope: &Scope, after: &str) -> Vec<Arc<str>> {
         let state = self.contents.lock();
-        let known = state.in_scope(scope, after).map(|(key, _)| key).take(MAX_PAGE_KEYS);
+        let known = state.entries.in_scope(scope, after).map(|(key, _)| key).take(MAX_PAGE_KEYS);
         let keyless = self.only_keyless(&state, scope, after).take(MAX_PAGE_KEYS);
         let mut keys: Vec<_> = known.chain(keyless).cloned().collect();
         keys.cold_sort_by(Ord::cmp);

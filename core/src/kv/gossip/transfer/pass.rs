@@ -111,7 +111,7 @@ impl Pass {
             let keys = store.next_keys(scope, &self.position.after);
             let request = store.page_request(scope, &self.position.after, &keys, self.page_bytes);
             if self.direction == Direction::Both {
-                let digested = keys.into_iter().filter_map(|key| Some((store.digests.current(&key)?, key)));
+                let digested = keys.into_iter().filter_map(|key| Some((store.current_digest(&key)?, key)));
                 self.offered = digested.collect_map();
             }
             request

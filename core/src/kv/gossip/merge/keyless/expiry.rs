@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::clock::Now;
 use crate::kv::codec::{Codec as _, KeyCodec};
 use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::merge::removals::Retention;
 use crate::kv::gossip::state::keyless::Keyless;
 use crate::kv::pair::MAX_VALUE_LEN;
 use crate::kv::value::Value;
@@ -18,7 +19,7 @@ const MAX_STAMPS: usize = 4096;
 
 const MICROS_PER_SEC: i64 = 1_000_000;
 
-impl GossipStore {
+impl Retention<'_> {
     /// Returns the tombstones to keep for a key, or `None` if they have expired or do not encode.
     pub(super) fn retained_keyless(
         &self,
@@ -55,6 +56,16 @@ impl GossipStore {
         secs.saturating_mul(MICROS_PER_SEC)
     }
 
+    /// Records that removals up to `stamp` are forgotten, so that an older disk counts as outdated.
+    fn record_keyless_drop(&self, now: Now, key: &str, codec: &KeyCodec, stamp: i64) {
+        let horizon = (stamp / MICROS_PER_SEC + 1).min(now.unix_secs());
+        self.record_drop(now, key, codec, false, horizon);
+        let ledger = &mut self.contents.lock().ledger;
+        ledger.entry_horizon = ledger.entry_horizon.max(horizon);
+    }
+}
+
+impl GossipStore {
     /// Drops the oldest keyless tombstones until the rest fit their budget.
     pub(super) fn fit_keyless(&mut self, now: Now) {
         while self.contents.lock().keyless.bytes > self.config.tombstone_budget() {
@@ -66,7 +77,7 @@ impl GossipStore {
 
     /// Drops the keyless tombstones of one key if they have expired. Returns `false` if none have.
     pub(crate) fn expire_oldest_keyless(&mut self, now: Now) -> bool {
-        self.drop_oldest_keyless(now, Some(self.keyless_kept_from(now)))
+        self.drop_oldest_keyless(now, Some(self.retention().keyless_kept_from(now)))
     }
 
     fn drop_oldest_keyless(&mut self, now: Now, kept_from: Option<i64>) -> bool {
@@ -75,17 +86,9 @@ impl GossipStore {
             return false;
         };
         if let Some(keyless) = self.keyless(&oldest.key) {
-            self.record_keyless_drop(now, &oldest.key, &keyless.codec, oldest.latest_micros);
+            self.retention().record_keyless_drop(now, &oldest.key, &keyless.codec, oldest.latest_micros);
         }
         self.set_keyless(now, &oldest.key, None);
         true
-    }
-
-    /// Records that removals up to `stamp` are forgotten, so that an older disk counts as outdated.
-    fn record_keyless_drop(&self, now: Now, key: &str, codec: &KeyCodec, stamp: i64) {
-        let horizon = (stamp / MICROS_PER_SEC + 1).min(now.unix_secs());
-        self.record_drop(now, key, codec, false, horizon);
-        let ledger = &mut self.contents.lock().ledger;
-        ledger.entry_horizon = ledger.entry_horizon.max(horizon);
     }
 }

@@ -5,12 +5,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::Retention;
 use crate::clock::Now;
 use crate::kv::codec::Codec;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::merge::combine::{self, Merged};
+use crate::kv::gossip::merge::outcome::{Outcome, Rejection};
 use crate::kv::gossip::merge::receive::decode;
-use crate::kv::gossip::merge::update::Rejection;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::retained::Cost;
@@ -34,7 +35,7 @@ impl Stored {
     }
 }
 
-impl GossipStore {
+impl Retention<'_> {
     /// Returns the time before which the tombstones in a change are not stored.
     pub(crate) fn expired_before(&self, now: Now, stored: &Stored) -> Option<i64> {
         let old = combine::expiry(now, self.config.left_timeout)?;
@@ -42,14 +43,18 @@ impl GossipStore {
     }
 
     /// Applies a change that is about to be committed to the key's old tombstones.
-    pub(crate) fn track_change(&self, now: Now, next: &mut Stored, change: &Value) -> Result<(), ValueError> {
+    pub(crate) fn track_change(
+        &self,
+        now: Now,
+        next: &mut Stored,
+        change: &Value,
+        has_tombstones: bool,
+    ) -> Result<(), ValueError> {
         if !self.has_horizon(&next.codec) {
             return Ok(());
         }
-        if !self.keeps_removals(&next.codec) {
-            next.raise_horizon(self.contents.lock().fleet.started);
-        }
-        if next.liveness.deleted || change.without_tombstones(None).1 > 0 {
+        next.raise_horizon(self.least_horizon(&next.codec));
+        if next.liveness.deleted || has_tombstones {
             next.retained.removed_at = now.unix_secs();
         }
         if next.liveness.deleted {
@@ -95,24 +100,6 @@ impl GossipStore {
         if (0..=self.latest_time(now.unix_secs())).contains(&horizon) { horizon } else { 0 }
     }
 
-    /// Drops the tombstones before a peer's horizon.
-    pub(crate) fn adopt_horizon(&mut self, now: Now, key: &str, stored: &mut Stored, horizon: i64) {
-        // The stored horizon is in the future after this node's clock was set back.
-        let horizon = horizon.max(self.horizon_of(now, stored.retained.horizon));
-        if horizon == stored.retained.horizon || stored.liveness.deleted {
-            return;
-        }
-        stored.retained.horizon = horizon;
-        stored.encoded = None;
-        stored.value = without_future_tombstones(&stored.value, now, horizon);
-        if let Some(whole) = &mut stored.retained.whole {
-            whole.value = without_future_tombstones(&whole.value, now, horizon);
-        }
-        self.age_tombstones(now, key, stored);
-        self.fit_tombstones(now, key, stored, horizon);
-        self.put_back(key, stored.clone());
-    }
-
     /// Returns a peer's value without the tombstones that the peer would have dropped if it knew the key's horizon.
     pub(crate) fn past_horizon(&self, now: Now, stored: &Stored, value: &Value, sent: i64) -> Value {
         if sent >= stored.retained.horizon || !self.keeps_removals(&stored.codec) {
@@ -134,41 +121,6 @@ impl GossipStore {
         let ours = stored.value.recreated_after(&value, ForgottenRemovals { before, is_later_copy: order.is_lt() });
         let theirs = value.recreated_after(&stored.value, ForgottenRemovals { before, is_later_copy: order.is_gt() });
         ours.iter().chain(&theirs).fold(value, |value, part| value.join(part, now).map_or(value, |both| both.value))
-    }
-
-    /// Merges the old tombstones of a pair whose value was just merged. They spread by repair, not by broadcast.
-    pub(crate) fn merge_old_tombstones(
-        &mut self,
-        now: Now,
-        pair: &ExtendedPair,
-        sent: Liveness,
-    ) -> Result<(), Rejection> {
-        if pair.added.old_tombstones.is_empty() {
-            return Ok(());
-        }
-        let Some(mut next) = self.lookup(&pair.key) else { return Ok(()) };
-        let is_outdated = next.liveness.ignores(sent) || next.liveness.splits(sent);
-        if !self.has_horizon(&next.codec) || next.liveness.deleted || is_outdated {
-            return Ok(());
-        }
-
-        let old = decode(&*next.codec, &pair.added.old_tombstones, None)?;
-        let old = old.without_tombstones(Some(next.retained.horizon)).0;
-        let Some(old) = self.admitted(now, &pair.key, &next.codec, old, sent, Some(&next))? else { return Ok(()) };
-        let Some(merged) = next.merged(&old, now)? else { return Ok(()) };
-        // Live entries must arrive in the value, which the size limits cover.
-        if !has_live_part(&next.value, &merged.change, now) {
-            return Ok(());
-        }
-
-        next.retain_tombstones(now);
-        let value = merged.value.without_tombstones(Some(self.config.old_before(now))).0;
-        self.commit_remote(now, &pair.key, next, Merged { value, ..merged }, Some(Bytes::new()), Origin::RemoteQuiet)?;
-        self.sweep_key(now, &pair.key);
-        if self.is_over_budget() {
-            self.contents.lock().sweep_by(Some(now.mono));
-        }
-        Ok(())
     }
 
     /// Drops all old tombstones of a key if the window is not in force.
@@ -243,6 +195,63 @@ impl GossipStore {
             }
         }
         range
+    }
+}
+
+impl GossipStore {
+    /// Drops the tombstones before a peer's horizon.
+    pub(crate) fn adopt_horizon(&mut self, now: Now, key: &str, stored: &mut Stored, horizon: i64) {
+        // The stored horizon is in the future after this node's clock was set back.
+        let horizon = horizon.max(self.retention().horizon_of(now, stored.retained.horizon));
+        if horizon == stored.retained.horizon || stored.liveness.deleted {
+            return;
+        }
+        stored.retained.horizon = horizon;
+        stored.encoded = None;
+        stored.value = without_future_tombstones(&stored.value, now, horizon);
+        if let Some(whole) = &mut stored.retained.whole {
+            whole.value = without_future_tombstones(&whole.value, now, horizon);
+        }
+        self.age_tombstones(now, key, stored);
+        self.retention().fit_tombstones(now, key, stored, horizon);
+        self.put_back(key, stored.clone());
+    }
+
+    /// Merges the old tombstones of a pair whose value was just merged. They spread by repair, not by broadcast.
+    pub(crate) fn merge_old_tombstones(
+        &mut self,
+        now: Now,
+        pair: &ExtendedPair,
+        sent: Liveness,
+        origin: Origin,
+    ) -> Result<Outcome, Rejection> {
+        if pair.added.old_tombstones.is_empty() {
+            return Ok(Outcome::Unchanged);
+        }
+        let Some(mut next) = self.lookup(&pair.key) else { return Ok(Outcome::Unchanged) };
+        let is_outdated = next.liveness.ignores(sent) || next.liveness.splits(sent);
+        if !self.retention().has_horizon(&next.codec) || next.liveness.deleted || is_outdated {
+            return Ok(Outcome::Unchanged);
+        }
+
+        let old = decode(&*next.codec, &pair.added.old_tombstones, None)?;
+        let old = old.without_tombstones(Some(next.retained.horizon)).0;
+        let admission = self.admit(now, &pair.key, &next.codec, old, Some(&next), origin)?;
+        let Some(merged) = next.merged(&admission.value, now)? else { return Ok(admission.outcome) };
+        // Live entries must arrive in the value, which the size limits cover.
+        if !has_live_part(&next.value, &merged.change, now) {
+            return Ok(admission.outcome);
+        }
+
+        next.retain_tombstones(now);
+        let value = merged.value.without_tombstones(Some(self.config.old_before(now))).0;
+        let outcome =
+            self.commit_remote(now, &pair.key, next, Merged { value, ..merged }, Some(Bytes::new()), origin.quiet())?;
+        self.sweep_key(now, &pair.key);
+        if self.retention().is_over_budget() {
+            self.contents.lock().sweep_by(Some(now.mono));
+        }
+        Ok(outcome.max(admission.outcome))
     }
 }
 

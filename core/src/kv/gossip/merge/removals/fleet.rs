@@ -74,10 +74,11 @@ impl GossipStore {
         let keyless_rules = |view: &FleetView| [true, false].map(|annulus_only| view.shares_keyless(annulus_only));
         let keyless_before = keyless_rules(&state.fleet);
         if fleet.has_earlier_version != state.fleet.current.has_earlier_version {
-            state.entries.keys().for_each(|key| self.digests.invalidate(key));
+            state.entries.keys().for_each(|key| self.digests.mark_changed(key));
         }
         let returned = state.fleet.update(now.unix_secs(), fleet);
         let has_changed = rules(&state.fleet) != before;
+        let affects_own_types = state.fleet.allows_window(true) != before[0];
         if has_changed || keyless_rules(&state.fleet) != keyless_before {
             state.keyless.iter().for_each(|(key, _)| self.digests.mark_changed(key));
         }
@@ -85,7 +86,7 @@ impl GossipStore {
         drop(state);
 
         if has_changed {
-            self.change_rules(now);
+            self.change_rules(now, affects_own_types);
         }
         if lacks_window {
             self.contents.lock().ledger.early_drops.clear();
@@ -100,15 +101,22 @@ impl GossipStore {
         self.contents.lock().fleet.current.has_earlier_version
     }
 
-    /// Schedules a sweep and a new digest for every key that may have removals.
-    fn change_rules(&mut self, now: Now) {
-        let keys: Vec<_> = self.contents.lock().entries.keys().cloned().collect();
+    /// Schedules a sweep and a new digest for every key that may have removals. A member that is another program
+    /// does not affect the types that only Annulus receives.
+    fn change_rules(&mut self, now: Now, affects_own_types: bool) {
+        let state = self.contents.lock();
+        let affected =
+            state.entries.iter().filter(|(_, slot)| affects_own_types || !self.config.is_annulus_only(slot.route()));
+        let keys: Vec<_> = affected.map(|(key, _)| key.clone()).collect();
+        drop(state);
+
         for key in keys {
-            let Some(mut stored) = self.lookup(&key).filter(|stored| self.has_horizon(&stored.codec)) else { continue };
+            let Some(mut stored) = self.lookup(&key).filter(|stored| self.retention().has_horizon(&stored.codec))
+            else {
+                continue;
+            };
             let horizon = stored.retained.horizon;
-            if !self.keeps_removals(&stored.codec) {
-                stored.raise_horizon(self.contents.lock().fleet.started);
-            }
+            stored.raise_horizon(self.retention().least_horizon(&stored.codec));
             // The sweep does not count tombstones that never expire.
             let may_have_recent = !stored.settled || self.config.left_timeout.is_zero();
             if may_have_recent || stored.liveness.deleted || !stored.retained.is_empty() {

@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
+use super::Retention;
 use crate::clock::Now;
 use crate::kv::codec::KeyCodec;
+use crate::kv::gossip::merge::outcome::Outcome;
+use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::state::stored::new_key;
 use crate::kv::gossip::{GossipStore, Output};
 use crate::kv::value::{NoContent, Value};
 
-impl GossipStore {
+impl Retention<'_> {
     /// Returns `true` if this delete is kept for the window. One with a future timestamp is not, because it would not
     /// expire.
     pub(crate) fn keeps_delete(&self, unix_secs: i64, codec: &KeyCodec, delete: Liveness) -> bool {
@@ -28,8 +31,22 @@ impl GossipStore {
         }
     }
 
+    /// Returns `true` for a delete that has expired and is not kept for the removal window.
+    pub(crate) fn is_forgotten(&self, now: Now, codec: &KeyCodec, delete: Liveness) -> bool {
+        delete.expired(now, self.config.obsolete_timeout) && !self.keeps_delete(now.unix_secs(), codec, delete)
+    }
+}
+
+impl GossipStore {
     /// Stores a delete without content. The key must be deleted already, or unknown.
-    pub(crate) fn keep_delete(&mut self, now: Now, key: &str, codec: Arc<KeyCodec>, delete: Liveness) {
+    pub(crate) fn keep_delete(
+        &mut self,
+        now: Now,
+        key: &str,
+        codec: Arc<KeyCodec>,
+        delete: Liveness,
+        origin: Origin,
+    ) -> Outcome {
         let mut stored = new_key(codec, Value::new(NoContent), delete);
         stored.settled = true;
         stored.retained.removed_at = now.unix_secs();
@@ -40,9 +57,9 @@ impl GossipStore {
         drop(state);
 
         self.digests.record_write(&name, &stored.codec, &stored.value, true);
-        let slot = Slot::new(key, stored);
+        let slot = Slot::smallest(name, stored);
         let mut state = self.contents.lock();
-        let replaced = state.put(&name, slot);
+        let replaced = state.put(&slot);
         match &replaced {
             Some(replaced) => state.tombstones.purged(key, replaced.tombstones()),
             None => self.stats.deleted_keys += 1,
@@ -51,9 +68,11 @@ impl GossipStore {
         drop(state);
 
         let limit = self.config.max_keys.saturating_add(self.contents.lock().internal.keys);
-        if !self.trusts_row && !self.limit_keys(now, limit) {
+        if !origin.is_trusted && !self.limit_keys(now, limit) {
             self.purge(key);
+            return Outcome::Unchanged;
         }
+        Outcome::Changed
     }
 
     /// Drops old deletes, oldest first, until at most `limit` keys remain. Returns `false` if there are too few.
@@ -72,7 +91,7 @@ impl GossipStore {
     pub(crate) fn expire_oldest_delete(&mut self, now: Now) -> bool {
         // Times are in the future after this node's clock was set back.
         let latest = now.unix_secs().saturating_add_unsigned(self.config.max_clock_skew.as_secs());
-        let latest_delete = self.latest_time(now.unix_secs());
+        let latest_delete = self.retention().latest_time(now.unix_secs());
         let mut state = self.contents.lock();
         if state.ledger.delete_horizon > latest {
             state.ledger.delete_horizon = 0;
@@ -86,7 +105,7 @@ impl GossipStore {
             self.purge(&key);
             return true;
         }
-        self.drop_oldest_delete(now, horizon.max(self.expires_before(now)))
+        self.drop_oldest_delete(now, horizon.max(self.retention().expires_before(now)))
     }
 
     /// Drops the oldest delete if it is from before `before`. Returns whether it did.
@@ -96,7 +115,7 @@ impl GossipStore {
         let stored = self.lookup(&key).filter(|stored| stored.liveness.expired(now, self.config.obsolete_timeout));
         let Some(stored) = stored else { return false };
 
-        self.record_drop(now, &key, &stored.codec, true, secs + 1);
+        self.retention().record_drop(now, &key, &stored.codec, true, secs + 1);
         self.purge(&key);
         let ledger = &mut self.contents.lock().ledger;
         ledger.delete_horizon = ledger.delete_horizon.max(secs + 1);

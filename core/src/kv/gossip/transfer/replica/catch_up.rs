@@ -68,7 +68,7 @@ impl Replica {
 
     /// Finishes unless another source has more keys. Members that started in a partition are sources without any.
     fn check_other_sources(&mut self, view: View<'_>) -> Needs {
-        let keys = view.store.keys_as_of(&self.scope, i64::MAX);
+        let keys = view.store.summary(&self.scope).keys;
         if keys == 0 && self.unloaded_peer().is_some() {
             return Needs { summaries: self.outdated(view, DISK_SUMMARY_LIFETIME), ..Needs::default() };
         }

@@ -49,7 +49,7 @@ impl Replica {
             Cause::SetAside => stayed_in_memory,
             Cause::Unsaved => was_kept,
             Cause::Lost => {
-                let mut keys = state.in_scope(&self.scope, "");
+                let mut keys = state.entries.in_scope(&self.scope, "");
                 was_kept && keys.any(|(_, slot)| slot.liveness().millis < doubt.unix_millis)
             }
             _ => false,

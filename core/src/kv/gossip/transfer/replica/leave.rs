@@ -19,7 +19,7 @@ const NEXT_PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Replica {
     pub(crate) fn leave(&mut self, now: Instant, store: &GossipStore) {
-        self.hands_over = self.standing != Standing::CatchingUp && store.keys_as_of(&self.scope, i64::MAX) > 0;
+        self.hands_over = self.standing != Standing::CatchingUp && store.summary(&self.scope).keys > 0;
         if self.hands_over {
             self.progress_at = now;
             self.pass = None;
