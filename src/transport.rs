@@ -165,15 +165,16 @@ pub struct InboundPacket {
 pub struct Limits {
     /// Maximum number of open inbound streams. Default 128, the same as memberlist's limit on push/pulls.
     pub max_streams: usize,
-    /// Maximum number of open inbound streams from one IP address. Default 16: exchanges are short, but several nodes
-    /// may share a host or a NAT address.
+    /// Maximum number of open inbound streams from one IP address. Default 16. Members that share an address get
+    /// the sum of their limits.
     pub max_streams_per_ip: usize,
     /// Rate limits for inbound packets. Excess packets are dropped and counted. Default [`Rates::PACKETS`].
     pub packets: Rates,
     /// Rate limits for new inbound streams. Excess streams are closed and counted. Default [`Rates::STREAMS`].
     pub streams: Rates,
     /// Whether the rate limits and `max_streams_per_ip` apply to loopback addresses. Default false, because only this
-    /// host can send from them and many nodes may share one. `max_streams` always applies.
+    /// host can send from them and many nodes may share one. `max_streams` always applies. If true, a transport that is
+    /// bound to a loopback address also connects from it, so that its peers recognize it as a member.
     pub limit_loopback: bool,
     /// Requested receive buffer size of each UDP socket, in bytes. It is halved until the operating system accepts it.
     /// Default 2 MiB.

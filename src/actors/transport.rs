@@ -6,6 +6,7 @@
 
 pub(crate) mod framing;
 mod mismatch;
+mod one_way;
 pub(crate) mod streams;
 pub(crate) mod tls;
 pub(crate) mod transfer;
@@ -25,9 +26,11 @@ use annulus_core::swim::{ContactError, ContactErrorKind};
 use annulus_core::wire::grafana::Connection;
 use annulus_core::wire::stream::MAX_STREAM;
 use annulus_core::wire::{StreamMessage, StreamSide, WireError, encode_reply};
+use bytes::Bytes;
 use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::one_way::{OneWayQueues, RECEIPT};
 use self::streams::StreamCounts;
 use super::diagnostics::rejected_peers::RejectedPeers;
 use super::membership::keys::WireOptions;
@@ -68,13 +71,21 @@ pub(crate) struct TransportShared {
     pub(crate) rejected_peers: Arc<RejectedPeers>,
 }
 
+impl TransportShared {
+    /// Returns whether one-way streams get a [`RECEIPT`]. With `transport: tcp`, every release accepts a high rate.
+    fn uses_receipts(&self) -> bool {
+        self.plaintext == Some(TransportKind::Udp)
+    }
+}
+
 pub(crate) struct TransportActor {
+    one_way: OneWayQueues,
     shared: Arc<TransportShared>,
 }
 
 impl TransportActor {
     pub(crate) fn new(shared: Arc<TransportShared>) -> Self {
-        Self { shared }
+        Self { one_way: OneWayQueues::default(), shared }
     }
 
     /// Runs an I/O loop as a separate task. Inside the actor it would be costly, because an actor polls all its futures
@@ -116,40 +127,54 @@ impl Handler<OpenStream> for TransportActor {
 
     fn handle(&mut self, exchange: OpenStream, _: &mut Self::Context) -> Self::Result {
         let shared = self.shared.clone();
+        if exchange.expect_reply {
+            return Box::pin(async move { request(&shared, &exchange).await });
+        }
+        let queue = self.one_way.of(exchange.to);
         Box::pin(async move {
-            let deadline = tokio::time::Instant::now() + exchange.timeout;
-            let io = async {
-                let mut stream = shared.transport.connect(exchange.to, deadline).await?;
-                streams::write(&mut stream, &exchange.bytes).await?;
-                if !exchange.expect_reply {
-                    streams::wait_for_close(&mut stream).await;
-                    return Ok(None);
-                }
-                // On an outbound stream, allow the whole exchange timeout for the first byte of the response.
-                let limits = ReadLimits { first_byte: exchange.timeout, ..ReadLimits::new(deadline, MAX_STREAM) };
-                let mut permit = shared.budget.permit();
-                let options = shared.wire.options();
-                streams::read(&mut stream, &options, StreamSide::Dialed, &limits, &mut permit)
-                    .await
-                    .map(|(_, message)| Some(message))
-                    .map_err(|unread| unread.error)
-            };
-            match tokio::time::timeout_at(deadline, io).await {
-                Ok(result) => {
-                    let result = result.map_err(|error: streams::StreamError| error.contact());
-                    if exchange.expect_reply {
-                        mismatch::check(&shared, exchange.to, &result, deadline).await.map_or(result, Err)
-                    } else {
-                        result
-                    }
-                }
-                Err(_) => {
-                    let text = format!("no response within {:?}", exchange.timeout);
-                    Err(ContactError::new(ContactErrorKind::Timeout, text))
-                }
+            let has_receipt = queue.in_turn(exchange.bytes.len(), send(&shared, &exchange)).await??;
+            if has_receipt || !shared.uses_receipts() {
+                queue.reset_pace();
             }
+            Ok(None)
         })
     }
+}
+
+/// Sends a request on a new stream, and returns the response.
+async fn request(shared: &TransportShared, exchange: &OpenStream) -> Result<Option<StreamMessage>, ContactError> {
+    let deadline = tokio::time::Instant::now() + exchange.timeout;
+    let io = async {
+        let mut stream = shared.transport.connect(exchange.to, deadline).await?;
+        streams::write(&mut stream, &exchange.bytes).await?;
+        // On an outbound stream, allow the whole exchange timeout for the first byte of the response.
+        let limits = ReadLimits { first_byte: exchange.timeout, ..ReadLimits::new(deadline, MAX_STREAM) };
+        let mut permit = shared.budget.permit();
+        let options = shared.wire.options();
+        streams::read(&mut stream, &options, StreamSide::Dialed, &limits, &mut permit)
+            .await
+            .map(|(_, message)| Some(message))
+            .map_err(|unread| unread.error)
+    };
+    let result = tokio::time::timeout_at(deadline, io).await.map_err(|_| timed_out(exchange))?;
+    let result = result.map_err(|error: streams::StreamError| error.contact());
+    mismatch::check(shared, exchange.to, &result, deadline).await.map_or(result, Err)
+}
+
+/// Sends a one-way message on a new stream, and returns whether the peer responded with a receipt.
+async fn send(shared: &TransportShared, exchange: &OpenStream) -> Result<bool, ContactError> {
+    let deadline = tokio::time::Instant::now() + exchange.timeout;
+    let io = async {
+        let mut stream = shared.transport.connect(exchange.to, deadline).await?;
+        streams::write(&mut stream, &exchange.bytes).await?;
+        Ok(streams::wait_for_close(&mut stream).await == RECEIPT)
+    };
+    let result = tokio::time::timeout_at(deadline, io).await.map_err(|_| timed_out(exchange))?;
+    result.map_err(|error: streams::StreamError| error.contact())
+}
+
+fn timed_out(exchange: &OpenStream) -> ContactError {
+    ContactError::new(ContactErrorKind::Timeout, format!("no response within {:?}", exchange.timeout))
 }
 
 /// Receives packets until an error occurs, and returns it. `NotConnected` means that the transport was closed.
@@ -240,7 +265,15 @@ async fn serve(
             }
             response
         }
-        message => shared.requests.send(StreamRequest { from, label, message }).await.unwrap_or_default(),
+        message => {
+            let is_one_way = matches!(message, StreamMessage::User(_));
+            let response = shared.requests.send(StreamRequest { from, label, message }).await.unwrap_or_default();
+            if is_one_way && response.is_none() && shared.uses_receipts() {
+                // A memberlist peer has closed the connection already.
+                let _ = streams::write(&mut stream, &Bytes::from_static(RECEIPT)).await;
+            }
+            response
+        }
     };
     if let Some(bytes) = answer {
         streams::write(&mut stream, &bytes).await?;

@@ -24,6 +24,7 @@ const MAX_PORT_ATTEMPTS: usize = 10;
 #[derive(Debug)]
 pub struct NetTransport {
     addrs: Vec<SocketAddr>,
+    loopback_source: Option<Ipv4Addr>,
     /// Set to `None` on close, which releases the sockets even if the transport itself is still referenced.
     sockets: RwLock<Option<Arc<Sockets>>>,
     closed: CloseSignal,
@@ -69,6 +70,7 @@ impl NetTransport {
         };
         Ok(Self {
             addrs: distinct.iter().map(|ip| SocketAddr::new(*ip, bound.port)).collect(),
+            loopback_source: tcp::loopback_source(first, &limits),
             sockets: RwLock::new(Some(Arc::new(sockets))),
             closed: CloseSignal::new(),
             counters: Counters::default(),
@@ -122,7 +124,7 @@ impl Transport for NetTransport {
 
     fn connect(&self, to: SocketAddr, deadline: Instant) -> BoxFuture<'_, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
-            let stream = self.closed.unless_closed(tcp::connect(to, deadline)).await;
+            let stream = self.closed.unless_closed(tcp::connect(self.loopback_source, to, deadline)).await;
             self.counters.connected(stream).map(|stream| Box::new(stream) as Box<dyn Stream>)
         })
     }

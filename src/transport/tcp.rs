@@ -1,13 +1,13 @@
 //! The stream half of [`NetTransport`](super::NetTransport): TCP listeners and connects.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use socket2::{Domain, Socket, Type};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::Instant;
 
 use super::counters::{Counters, add};
@@ -15,7 +15,7 @@ use super::io::connect_by;
 use super::limits::accepted::Accepted;
 use super::limits::budget::StreamBudget;
 use super::round_robin::{any, rotated};
-use super::{RETRY, Stream, canonical};
+use super::{Limits, RETRY, Stream, canonical};
 
 /// Maximum number of established connections that the operating system queues for `accept`.
 const BACKLOG: i32 = 1024;
@@ -45,9 +45,29 @@ pub(super) fn open(addr: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
+/// Returns the address from which a transport that is bound to `bound` must connect to loopback peers, if it matters.
+/// The operating system would choose 127.0.0.1, which those peers would limit as an unknown peer.
+pub(super) fn loopback_source(bound: IpAddr, limits: &Limits) -> Option<Ipv4Addr> {
+    let IpAddr::V4(ip) = bound else { return None };
+    (limits.limit_loopback && ip.is_loopback() && ip != Ipv4Addr::LOCALHOST).then_some(ip)
+}
+
+async fn dial(loopback_source: Option<Ipv4Addr>, to: SocketAddr) -> io::Result<TcpStream> {
+    let Some(source) = loopback_source.filter(|_| to.is_ipv4() && to.ip().is_loopback()) else {
+        return TcpStream::connect(to).await;
+    };
+    let socket = TcpSocket::new_v4()?;
+    socket.bind((source, 0).into())?;
+    socket.connect(to).await
+}
+
 /// Connects to `to`, failing at the deadline.
-pub(super) async fn connect(to: SocketAddr, deadline: Instant) -> io::Result<TcpStream> {
-    let stream = connect_by(deadline, TcpStream::connect(canonical(to))).await?;
+pub(super) async fn connect(
+    loopback_source: Option<Ipv4Addr>,
+    to: SocketAddr,
+    deadline: Instant,
+) -> io::Result<TcpStream> {
+    let stream = connect_by(deadline, dial(loopback_source, canonical(to))).await?;
     // Reject a socket that is connected to itself. TCP allows this when the peer is a dead process on this host and the
     // operating system picks that peer's port as the local port.
     if stream.local_addr()? == stream.peer_addr()? {

@@ -96,6 +96,7 @@ pub struct TcpTransport {
 
 /// State shared by the tasks of a transport.
 struct Shared {
+    loopback_source: Option<Ipv4Addr>,
     settings: TcpSettings,
     framing: Arc<dyn Framing>,
     /// `None` for plaintext connections.
@@ -188,6 +189,7 @@ impl TcpTransport {
         let per_destination =
             if secure.is_some() { 2 * MAX_WRITES_PER_DESTINATION } else { MAX_WRITES_PER_DESTINATION };
         let shared = Arc::new(Shared {
+            loopback_source: tcp::loopback_source(first, &settings.limits),
             settings,
             framing,
             secure,
@@ -266,7 +268,7 @@ impl Transport for TcpTransport {
         let Shared { closed, framing, counters, tcp, .. } = &*self.shared;
         Box::pin(async move {
             let open = async {
-                let stream = tcp::connect(to, deadline).await?;
+                let stream = tcp::connect(self.shared.loopback_source, to, deadline).await?;
                 let mut stream = Counted::new(self.shared.secured(to, stream, deadline).await?.stream, tcp.clone());
                 connect_by(deadline, stream.write_all(&[framing.stream_byte()])).await?;
                 Ok(stream)

@@ -1,6 +1,6 @@
 //! Sets up gossip: the sockets, the addresses, and the transport, gossip and membership actors.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use actix::{Addr, AsyncContext as _, Context};
@@ -74,15 +74,10 @@ pub(super) fn bind(
     let memberlist = &config.memberlist;
     let ips = memberlist.bind_addresses();
     let port = memberlist.bind_port;
-    // If the node listens only on loopback, all peers share one source address, so lift the per-IP limit on streams.
-    let alone = ips.iter().all(IpAddr::is_loopback);
-    let limits = |limits: Limits| Limits {
-        max_streams_per_ip: if alone { limits.max_streams } else { limits.max_streams_per_ip },
-        ..limits
-    };
+    let limit_loopback = memberlist.limit_loopback;
     match memberlist.transport {
         TransportKind::Udp => {
-            let limits = limits(Limits::default());
+            let limits = Limits { limit_loopback, ..Limits::default() };
             let transport = NetTransport::bind(&ips, port, limits)?;
             if transport.receive_buffer() < limits.receive_buffer {
                 // Linux silently caps the buffer size.
@@ -99,7 +94,7 @@ pub(super) fn bind(
             let defaults = TcpSettings::default();
             let rates = if tls.is_some() { Rates::HANDSHAKES } else { defaults.limits.streams };
             let settings = TcpSettings {
-                limits: limits(Limits { streams: rates, ..defaults.limits }),
+                limits: Limits { streams: rates, limit_loopback, ..defaults.limits },
                 max_packet: grafana::MAX_PACKET,
                 dial_timeout: memberlist.packet_dial_timeout,
                 write_timeout: memberlist.packet_write_timeout,

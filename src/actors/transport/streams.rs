@@ -177,16 +177,16 @@ pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &Bytes)
     Ok(())
 }
 
-/// Waits for the peer to close the connection, which it does after reading everything. Reads and ignores a bounded
-/// amount of incoming data.
+/// Waits for the peer to close the connection, which it does after reading everything. Returns the data that arrived
+/// until then, up to a limit.
 ///
 /// If this side closed first while it had unread input, its own data still in transit would be discarded. With TLS 1.3
 /// there is always unread input after the handshake.
-pub(crate) async fn wait_for_close(stream: &mut (impl AsyncRead + Unpin)) {
-    let mut rest = [0; 256];
-    for _ in 0..256 {
-        if !matches!(stream.read(&mut rest).await, Ok(1..)) {
-            return;
-        }
-    }
+///
+/// The side that closes first also keeps the connection in `TIME_WAIT`. On this side, that would occupy a local port.
+pub(crate) async fn wait_for_close(stream: &mut (impl AsyncRead + Unpin)) -> Vec<u8> {
+    const MAX_RESPONSE: u64 = 4096;
+    let mut response = Vec::new();
+    let _ = stream.take(MAX_RESPONSE).read_to_end(&mut response).await;
+    response
 }

@@ -103,6 +103,60 @@ fn one_way_stream_stays_open_until_the_peer_closes_it() {
     });
 }
 
+/// Starts an actor with `transport: udp`, and returns a function that sends a one-way stream through it.
+fn one_way_sender(network: &MemoryNetwork, to: SocketAddr) -> impl AsyncFn() -> bool + use<> {
+    let mut shared = shared(Arc::new(network.endpoint(US.parse().unwrap())), &PacketOptions::default());
+    Arc::get_mut(&mut shared).unwrap().plaintext = Some(TransportKind::Udp);
+    let actor = TransportActor::new(shared).start();
+    async move || {
+        let stream = OpenStream { to, bytes: "x".into(), expect_reply: false, timeout: Duration::from_secs(60) };
+        actor.send(stream).await.unwrap().is_ok()
+    }
+}
+
+#[test]
+fn one_way_streams_stay_within_the_limits_of_an_earlier_release() {
+    run_local(async {
+        tokio::time::pause();
+        let mut limits = crate::transport::Limits::default();
+        limits.streams.stranger = crate::transport::Rate { per_second: 50.0, burst: 250 };
+        let network = MemoryNetwork::new();
+        let peer = Arc::new(network.endpoint_with("10.0.0.2:7946".parse().unwrap(), limits));
+        let send = one_way_sender(&network, peer.local_addr());
+        let listener = peer.clone();
+        task::spawn_local(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                task::spawn_local(async move {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                    drop(stream);
+                });
+            }
+        });
+        for _ in 0..30 {
+            futures_util::future::join_all((0..30).map(|_| send())).await;
+        }
+        assert_eq!(peer.counters().snapshot().streams_in, 900);
+    });
+}
+
+#[test]
+fn hanging_one_way_streams_do_not_block_later_ones() {
+    run_local(async {
+        tokio::time::pause();
+        let network = MemoryNetwork::new();
+        let peer = network.endpoint("10.0.0.2:7946".parse().unwrap());
+        let send = one_way_sender(&network, peer.local_addr());
+        let sends = (0..16).map(async |number| {
+            tokio::time::sleep(Duration::from_millis(200) * number).await;
+            send().await
+        });
+        futures_util::future::join_all(sends).await;
+        for _ in 0..16 {
+            assert!(tokio::time::timeout(Duration::from_secs(1), peer.accept()).await.is_ok());
+        }
+    });
+}
+
 /// A transport whose `receive` and `accept` each panic on the first call, return an error on the second, and work from
 /// then on.
 struct Flaky {

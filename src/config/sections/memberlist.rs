@@ -232,6 +232,9 @@ section! {
         /// peers can occupy at most half of the writers.
         #[at_least(1)]
         pub max_concurrent_writes: u32 = 64,
+        /// Applies the limits per peer to loopback addresses too. Set it for load tests on one host, so that they meet
+        /// the same limits as a cluster of several hosts.
+        pub limit_loopback: bool = false,
         /// How long the tombstone of a removed instance is kept, and that of a map entry where removal_window does not
         /// apply. Lower values risk undoing a removal. 0s keeps tombstones forever.
         #[serde(with = "units::duration")]

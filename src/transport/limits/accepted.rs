@@ -10,12 +10,33 @@ use super::budget::StreamPermit;
 
 pub(crate) struct Accepted<S> {
     stream: S,
-    _permit: StreamPermit,
+    permit: StreamPermit,
+    before_close: Option<BeforeClose<S>>,
+}
+
+type BeforeClose<S> = Box<dyn FnOnce(&S) + Send + Sync>;
+
+impl<S> Drop for Accepted<S> {
+    fn drop(&mut self) {
+        if let Some(action) = self.before_close.take() {
+            action(&self.stream);
+        }
+    }
 }
 
 impl<S> Accepted<S> {
     pub(crate) fn new(stream: S, permit: StreamPermit) -> Self {
-        Self { stream, _permit: permit }
+        Self { stream, permit, before_close: None }
+    }
+
+    /// Sets an action that runs just before the stream closes, even if other layers have wrapped it by then.
+    pub(crate) fn before_close(&mut self, action: impl FnOnce(&S) + Send + Sync + 'static) {
+        self.before_close = Some(Box::new(action));
+    }
+
+    /// Returns whether half of a limit on open streams was used when this one was accepted.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.permit.is_crowded
     }
 
     /// Returns the underlying stream.

@@ -44,6 +44,8 @@ pub(crate) enum StreamRefused {
 pub(crate) struct StreamPermit {
     budget: Arc<StreamBudget>,
     ip: IpAddr,
+    /// Whether half of the slots, of the address or in total, were taken before this one.
+    pub(super) is_crowded: bool,
 }
 
 impl StreamBudget {
@@ -65,15 +67,17 @@ impl StreamBudget {
         if open.total >= self.max_total {
             return Err(StreamRefused::Total);
         }
-        if here >= self.max_per_ip && (self.limit_loopback || !ip.is_loopback()) {
+        let max_here = self.max_per_ip.saturating_mul(self.sources.members_at(ip).max(1));
+        if here >= max_here && (self.limit_loopback || !ip.is_loopback()) {
             return Err(StreamRefused::Source);
         }
         if !self.sources.allows(Instant::now().into_std(), ip) {
             return Err(StreamRefused::Rate);
         }
+        let is_crowded = here >= max_here / 2 || open.total >= self.max_total / 2;
         open.total += 1;
         open.per_ip.insert(ip, here + 1);
-        Ok(StreamPermit { budget: Arc::clone(self), ip })
+        Ok(StreamPermit { budget: Arc::clone(self), ip, is_crowded })
     }
 }
 
@@ -181,6 +185,16 @@ mod tests {
         drop(first);
         let _fourth = budget.try_take(modest).unwrap();
         assert_eq!(budget.try_take("10.0.0.3".parse().unwrap()).unwrap_err(), StreamRefused::Total);
+    }
+
+    #[test]
+    fn members_that_share_an_address_get_the_sum_of_their_open_streams() {
+        let budget = StreamBudget::new(&Limits::default());
+        let host = "10.0.0.1".parse().unwrap();
+        budget.sources.set_members(&Arc::new([host; 3].into_iter().collect()));
+        let open = |ip| Vec::from_iter(std::iter::from_fn(|| budget.try_take(ip).ok()));
+        assert_eq!(open(host).len(), 48);
+        assert_eq!(open("10.0.0.2".parse().unwrap()).len(), 16);
     }
 
     #[test]

@@ -37,19 +37,22 @@ pub struct Rates {
     pub strangers: Rate,
 }
 
+/// The default limit of a member. One write can cause a packet, a stream or a handshake, so all have the same limit.
+const MEMBER: Rate = Rate { per_second: 20_000.0, burst: 40_000 };
+
 impl Rates {
     /// The default limits for packets. A busy member sends each peer a few dozen packets per second. A member that
     /// writes to the store in a loop sends a few per write, on the order of ten thousand per second.
     pub const PACKETS: Self = Self {
-        member: Rate { per_second: 20_000.0, burst: 40_000 },
+        member: MEMBER,
         stranger: Rate { per_second: 1_000.0, burst: 2_000 },
         strangers: Rate { per_second: 10_000.0, burst: 20_000 },
     };
 
-    /// The default limits for streams. A member opens one every few seconds, and a few more when packets are lost or
-    /// broadcasts are large.
+    /// The default limits for streams. An idle member opens one every few seconds. A member that writes values larger
+    /// than a packet opens a few per write.
     pub const STREAMS: Self = Self {
-        member: Rate { per_second: 50.0, burst: 250 },
+        member: MEMBER,
         stranger: Rate { per_second: 20.0, burst: 100 },
         strangers: Rate { per_second: 1_000.0, burst: 2_000 },
     };
@@ -57,7 +60,7 @@ impl Rates {
     /// The limits for TLS connections, including those that carry a single packet. Each handshake needs a local
     /// signature, about 1 ms of CPU time with an RSA key, so the limits for non-members are low.
     pub(crate) const HANDSHAKES: Self = Self {
-        member: Rate { per_second: 2_000.0, burst: 4_000 },
+        member: MEMBER,
         stranger: Rate { per_second: 50.0, burst: 200 },
         strangers: Rate { per_second: 300.0, burst: 1_000 },
     };
@@ -128,6 +131,11 @@ impl Sources {
         let mut buckets = self.buckets.lock();
         buckets.busy.retain(|ip, _| members.count(*ip) > 0);
         buckets.members = Arc::clone(members);
+    }
+
+    /// Returns the number of members at `ip`.
+    pub(crate) fn members_at(&self, ip: IpAddr) -> usize {
+        self.buckets.lock().members.count(ip) as usize
     }
 
     /// Returns whether one more packet or stream from `ip` is within the limits, and counts it if so.

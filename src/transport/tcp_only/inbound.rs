@@ -3,10 +3,12 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use socket2::SockRef;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
@@ -70,7 +72,13 @@ async fn accept(shared: Arc<Shared>) {
                 None => return Ok(()),
                 Some(Ok((None, _))) => {}
                 Some(Ok((Some(stream), from))) => {
+                    let is_crowded = stream.is_crowded();
                     task::spawn(serve(shared.clone(), stream, from));
+                    // Senders do not wait until a packet is read, so the listener can hold more complete packets than
+                    // the limits allow connections. Read some before accepting more.
+                    if is_crowded {
+                        tokio::task::yield_now().await;
+                    }
                 }
                 Some(Err(error)) => {
                     add(&shared.counters.stream_errors, 1);
@@ -85,10 +93,27 @@ async fn accept(shared: Arc<Shared>) {
     let _: io::Result<()> = shared.closed.unless_closed(accepting).await;
 }
 
-async fn serve(shared: Arc<Shared>, stream: Accepted<TcpStream>, from: SocketAddr) {
+/// Returns a flag that, once set, makes the connection close with a reset.
+///
+/// The sender of a packet closes first. After an orderly close, its port would stay in `TIME_WAIT` for a minute, and
+/// Linux would run out of ports at about 470 packets a second to one peer.
+fn reset_flag(stream: &mut Accepted<TcpStream>) -> Arc<AtomicBool> {
+    let flag = Arc::new(AtomicBool::new(false));
+    let reset = flag.clone();
+    stream.before_close(move |socket| {
+        if reset.load(Ordering::Relaxed) {
+            // A failure only makes the close orderly.
+            let _ = SockRef::from(socket).set_linger(Some(Duration::ZERO));
+        }
+    });
+    flag
+}
+
+async fn serve(shared: Arc<Shared>, mut stream: Accepted<TcpStream>, from: SocketAddr) {
+    let reset = reset_flag(&mut stream);
     let work = async {
         if let Some(stream) = secured(&shared, stream, from).await {
-            receive(&shared, Box::new(Counted::new(stream, shared.tcp.clone())), from).await;
+            receive(&shared, Box::new(Counted::new(stream, shared.tcp.clone())), from, &reset).await;
         }
         Ok(())
     };
@@ -111,7 +136,7 @@ async fn secured(shared: &Shared, stream: Accepted<TcpStream>, from: SocketAddr)
     }
 }
 
-async fn receive(shared: &Arc<Shared>, mut stream: Box<dyn Stream>, from: SocketAddr) {
+async fn receive(shared: &Arc<Shared>, mut stream: Box<dyn Stream>, from: SocketAddr, reset: &AtomicBool) {
     let start = Instant::now();
     let first = match timeout_at(start + FIRST_BYTE_TIMEOUT, stream.read_u8()).await {
         Ok(Ok(first)) => first,
@@ -122,6 +147,7 @@ async fn receive(shared: &Arc<Shared>, mut stream: Box<dyn Stream>, from: Socket
     match shared.framing.carries(first) {
         Carries::Packet => match read_packet(shared, &mut stream, first, start).await {
             Ok(packet) => {
+                reset.store(true, Ordering::Relaxed);
                 // If the queue is full, its oldest packet is dropped.
                 if shared.packets.push(packet).is_some() {
                     add(&shared.counters.packets_dropped, 1);
@@ -175,7 +201,7 @@ async fn read_packet(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering};
+    use std::sync::atomic::AtomicU32;
 
     use super::*;
 

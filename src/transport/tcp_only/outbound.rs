@@ -102,7 +102,8 @@ async fn dial(shared: &Shared, to: SocketAddr) -> Result<Dialed, Delivery> {
     let begun = Instant::now();
     let mut again = true;
     loop {
-        let Ok(stream) = tcp::connect(to, Instant::now() + shared.settings.dial_timeout).await else {
+        let deadline = Instant::now() + shared.settings.dial_timeout;
+        let Ok(stream) = tcp::connect(shared.loopback_source, to, deadline).await else {
             return Err(Delivery::NotConnected);
         };
         match shared.secured(to, stream, Instant::now() + PEER_TIMEOUT).await {

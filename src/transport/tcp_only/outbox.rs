@@ -3,7 +3,7 @@
 //! A connection to an unreachable host hangs until its deadline. With a single FIFO queue, a few such hosts would block
 //! all writers. Probes to healthy members would then fail too, and those members would be suspected. Therefore:
 //!
-//! * Each destination has its own short queue, which drops its oldest packet when full. Gossip is retransmitted anyway.
+//! * Each destination has its own bounded queue, which drops its oldest packet when full. Gossip is retransmitted anyway.
 //! * Destinations are served round-robin, each with at most [`MAX_WRITES_PER_DESTINATION`] concurrent writes.
 //! * A destination whose last packet failed gets one write at a time. All such destinations together get at most half
 //!   of the writers, which leaves the other half for healthy destinations.
@@ -18,8 +18,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-/// Maximum queued packets per destination.
-const MAX_QUEUED_PER_DESTINATION: usize = 32;
+/// Maximum queued packets per destination. Concurrent writes and their confirmations cause bursts of this size.
+const MAX_QUEUED_PER_DESTINATION: usize = 256;
+/// The same limit once the outbox is half full, so that a few stalled destinations cannot fill it.
+const MAX_QUEUED_WHEN_CROWDED: usize = 32;
 /// Maximum concurrent writes per destination. More than one, so that a large packet does not delay a small one.
 pub(super) const MAX_WRITES_PER_DESTINATION: usize = 2;
 /// Maximum queued packets in total.
@@ -108,12 +110,14 @@ impl PacketOutbox {
             return None;
         }
         self.forget(now);
+        let is_crowded = self.waiting >= MAX_WAITING / 2 || self.bytes >= MAX_BYTES / 2;
+        let max_queued = if is_crowded { MAX_QUEUED_WHEN_CROWDED } else { MAX_QUEUED_PER_DESTINATION };
         let destination = self.destinations.entry(to).or_default();
         if destination.waiting.is_empty() {
             self.turns.push_back(to);
         }
         let mut dropped = 0;
-        if destination.waiting.len() >= MAX_QUEUED_PER_DESTINATION
+        if destination.waiting.len() >= max_queued
             && let Some(oldest) = destination.waiting.pop_front()
         {
             self.waiting -= 1;

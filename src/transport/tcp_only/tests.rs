@@ -133,7 +133,7 @@ async fn peers_that_hang_do_not_keep_packets_from_the_others() {
     }
     let settings = TcpSettings { writers: 4, dial_timeout: TEST_TIMEOUT, ..TcpSettings::default() };
     let (a, b) = (bind(settings), bind(TcpSettings::default()));
-    for _ in 0..100 {
+    for _ in 0..300 {
         a.try_send_packet(hole, b"into the void").unwrap();
     }
     for _ in 0..10 {
@@ -141,6 +141,30 @@ async fn peers_that_hang_do_not_keep_packets_from_the_others() {
     }
     receive(&b, 10).await;
     assert!(a.counters().snapshot().packets_dropped > 0, "the queue for the hung peer is bounded");
+}
+
+#[tokio::test]
+async fn a_packets_connection_is_reset_so_that_the_senders_port_is_free() {
+    let transport = bind(TcpSettings::default());
+    let mut stream = TcpStream::connect(transport.local_addr()).await.unwrap();
+    stream.write_all(&sent(b"whole")).await.unwrap();
+    stream.shutdown().await.unwrap();
+    assert_eq!(&receive(&transport, 1).await[0].bytes[..], b"whole");
+    assert_eq!(with_timeout(stream.read_u8()).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+}
+
+#[tokio::test]
+async fn a_backlog_of_complete_packets_exceeds_no_limit() {
+    let mut settings = TcpSettings::default();
+    settings.limits.limit_loopback = true;
+    settings.limits.max_streams_per_ip = 16;
+    let transport = bind(settings);
+    // Blocking calls keep the transport from accepting meanwhile.
+    for _ in 0..100 {
+        let mut stream = std::net::TcpStream::connect(transport.local_addr()).unwrap();
+        std::io::Write::write_all(&mut stream, &sent(b"x")).unwrap();
+    }
+    receive(&transport, 100).await;
 }
 
 #[tokio::test]
