@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use annulus::{Config, Node};
 use annulus_testkit::PortLease;
 use annulus_testkit::cluster::agent::{Agent, AgentBuilder};
+use annulus_testkit::limits::limited;
 use anyhow::Result;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
@@ -15,7 +16,7 @@ use crate::until;
 /// Runs the node until SIGTERM, and then leaves the cluster.
 pub(crate) async fn serve(config: &Path) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    let node = Node::builder(Config::loader().file(config).load()?.config).serve().await?;
+    let node = Node::builder(limited(Config::loader().file(config).load()?.config)).serve().await?;
     terminate.recv().await;
     _ = node.leave().await;
     Ok(())

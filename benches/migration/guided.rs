@@ -9,6 +9,7 @@ use annulus_testkit::checks::seeding::seed_consul;
 use annulus_testkit::child_process::clean_command;
 use annulus_testkit::cluster::agent::{Agent, AgentBuilder};
 use annulus_testkit::cluster::fleet::RING;
+use annulus_testkit::limits::limited_agent;
 use annulus_testkit::measure::samples::digits;
 use annulus_testkit::measure::table::Table;
 use annulus_testkit::wait_until;
@@ -156,7 +157,7 @@ async fn measure(consul: &Path, program: &str, size: Size) -> Result<Run> {
 
 async fn start_agent(program: &str, number: usize, consul: SocketAddr, seed: Option<&Agent>) -> Result<Agent> {
     let id = format!("n{number:02}");
-    let builder = AgentBuilder::new(clean_command(program)).id(&id);
+    let builder = AgentBuilder::new(limited_agent(clean_command(program))).id(&id);
     let config = json!({
         "node": { "id": id, "address": format!("{id}.test:9095"), "data_dir": builder.file("data") },
         "http": { "listen": "127.0.0.1:0" },

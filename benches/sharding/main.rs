@@ -23,6 +23,7 @@ use annulus::sharding::{OwnedShard, ShardState, Sharding};
 use annulus::stores::etcd::{EtcdBackend, EtcdOptions};
 use annulus::{Config, Node, key_hash};
 use annulus_core::sharding::place;
+use annulus_testkit::limits::limited;
 use annulus_testkit::measure::samples::{Samples, digits};
 use annulus_testkit::measure::table::Table;
 use annulus_testkit::measure::timing;
@@ -178,7 +179,7 @@ impl Fleet {
                 .join_members([format!("127.0.0.1:{}", ports[0])])
                 .address(format!("127.0.0.1:{port}"))
                 .ring_with(RingConfig::named("ring"));
-            let node = Node::builder(config.build()?).start().await?;
+            let node = Node::builder(limited(config.build()?)).start().await?;
             let mut builder = Sharding::builder(&node.ring("ring").context("no ring")?, "counters", SHARDS);
             if let Some(etcd) = etcd {
                 let options = EtcdOptions { endpoints: vec![etcd.host()], ..EtcdOptions::default() };

@@ -9,6 +9,7 @@
 //! | `faults` | fault injection between nodes, and between a node and its store |
 //! | `checks` | workloads, monitors and assertions that several tests share |
 //! | `measure` | timing, process statistics and reports for benchmarks |
+//! | `limits` | the limits between hosts, for benchmarks and soaks on loopback |
 //! | `network` | network namespaces on a bridge |
 //! | `certificates` | certificate authorities and TLS files |
 //! | `child_process` | child processes that stop with their test |
@@ -21,6 +22,7 @@ pub mod checks;
 pub mod child_process;
 pub mod cluster;
 pub mod faults;
+pub mod limits;
 pub mod measure;
 pub mod network;
 pub mod peers;

@@ -15,6 +15,7 @@ use annulus::sharding::{OwnedShard, ShardMessage, ShardRouter, Sharding, StopRea
 use annulus::{Config, Node};
 use annulus_core::test_support::seeds::{repetitions, seeds};
 use annulus_testkit::child_process::{ChildGuard, clean_command};
+use annulus_testkit::limits::limited;
 use annulus_testkit::{PortLease, wait_until};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -117,7 +118,7 @@ async fn run_meter(setup: Setup) {
     let port = setup.ports[setup.number];
     let config = Config::builder(format!("n{}", setup.number)).bind(IpAddr::from(Ipv4Addr::LOCALHOST), port);
     let config = config.join_members(&seeds).address(&seeds[setup.number]).ring("meters").build().unwrap();
-    let node = Node::builder(config).start().await.unwrap();
+    let node = Node::builder(limited(config)).start().await.unwrap();
     let table = Sharding::builder(&node.ring("meters").unwrap(), "usage", SHARDS);
     let table = table.actors(Meter::load).handle::<Count>().start().await.unwrap().router();
 

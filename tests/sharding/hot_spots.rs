@@ -12,6 +12,7 @@ use std::time::Duration;
 use annulus::sharding::{OwnedShard, ShardMessage, ShardRouter, ShardState, Sharding, ShardingBuilder};
 use annulus::{Config, Node, key_hash};
 use annulus_testkit::child_process::{ChildGuard, clean_command};
+use annulus_testkit::limits::limited;
 use annulus_testkit::{PortLease, wait_until};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -49,7 +50,7 @@ impl Setup {
         let config =
             Config::builder(format!("n{}", self.number)).bind(Ipv4Addr::LOCALHOST.into(), self.ports[self.number]);
         let config = config.join_members(&seeds).address(&seeds[self.number]).ring("workers");
-        Node::builder(config.build().unwrap()).start().await.unwrap()
+        Node::builder(limited(config.build().unwrap())).start().await.unwrap()
     }
 
     fn table(&self, node: &Node) -> ShardingBuilder {

@@ -44,15 +44,26 @@ pub(crate) struct Client {
     /// The URL to which a key is appended.
     base: String,
     write_query: String,
+    value_size: usize,
 }
 
 impl Client {
     pub(crate) fn annulus(agent: &Agent) -> Self {
-        Self { http: agent.client.clone(), base: format!("{}/api/v1/kv/", agent.url), write_query: String::new() }
+        Self {
+            http: agent.client.clone(),
+            base: format!("{}/api/v1/kv/", agent.url),
+            write_query: String::new(),
+            value_size: VALUE_SIZE,
+        }
     }
 
     pub(crate) fn consul(host: &str) -> Result<Self> {
-        Ok(Self { http: http_client().build()?, base: format!("http://{host}/v1/kv/"), write_query: String::new() })
+        Ok(Self {
+            http: http_client().build()?,
+            base: format!("http://{host}/v1/kv/"),
+            write_query: String::new(),
+            value_size: VALUE_SIZE,
+        })
     }
 
     /// Makes an agent's writes wait for this many disks.
@@ -60,9 +71,14 @@ impl Client {
         Self { write_query: format!("?disks={disks}&within_ms=8000"), ..self }
     }
 
+    /// Sets the length of the text in each value.
+    pub(crate) fn value_size(self, value_size: usize) -> Self {
+        Self { value_size, ..self }
+    }
+
     /// Writes new random text to each key. Fails if any write does.
     pub(crate) async fn write(&self, keys: impl Iterator<Item = usize>, in_flight: usize) -> Result<Writes> {
-        let body = || format!(r#"{{"v":"{}"}}"#, Alphanumeric.sample_string(&mut rand::rng(), VALUE_SIZE));
+        let body = || format!(r#"{{"v":"{}"}}"#, Alphanumeric.sample_string(&mut rand::rng(), self.value_size));
         let begun = Instant::now();
         let writes = stream::iter(keys).map(|number| self.put(number, body())).buffer_unordered(in_flight);
         let mut millis: Vec<f64> = writes.try_collect().await?;

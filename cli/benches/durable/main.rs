@@ -1,7 +1,7 @@
 //! Measures three `annulus agent` processes with `memberlist.durable`, beside three Consul servers on the same disk.
 //!
 //! ```sh
-//! cargo bench --bench durable                    # six minutes; needs Consul; TMPDIR selects the disk
+//! cargo bench --bench durable                    # eight minutes; needs Consul; TMPDIR selects the disk
 //! cargo bench --bench durable -- file-size       # takes minutes, but needs no quiet machine
 //! cargo bench --bench durable -- before          # beside the program in ANNULUS_VERSION_BEFORE
 //! ```
@@ -9,7 +9,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `client` | the HTTP client for both stores |
-//! | `confirmed` | the rate and latency of writes that two disks confirm |
+//! | `confirmed` | the rate and latency of writes that two disks confirm, also of large values |
 //! | `cold_start` | the time to start after all processes were killed, and the memory per key |
 //! | `unconfirmed` | the cost of the disk for writes that do not wait for it, and their cost in release 0.1.3 |
 //! | `large_map` | a confirmed change of one entry, in a small and a large map |
@@ -40,7 +40,7 @@ const WORKING_SET: usize = 10_000;
 #[derive(Debug, Parser)]
 struct Options {
     /// The tables to measure.
-    #[arg(default_values = ["confirmed", "cold-start", "unconfirmed", "large-map"])]
+    #[arg(default_values = ["confirmed", "large-values", "cold-start", "unconfirmed", "large-map"])]
     parts: Vec<Part>,
     /// Number of rounds.
     #[arg(long, default_value_t = 3)]
@@ -69,6 +69,7 @@ impl Options {
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Part {
     Confirmed,
+    LargeValues,
     ColdStart,
     Unconfirmed,
     LargeMap,
@@ -83,6 +84,7 @@ async fn main() -> Result<()> {
         let begun = Instant::now();
         match part {
             Part::Confirmed => confirmed::report(&options).await?,
+            Part::LargeValues => confirmed::report_large(&options).await?,
             Part::ColdStart => cold_start::report(&options).await?,
             Part::Unconfirmed => unconfirmed::report(&options).await?,
             Part::LargeMap => large_map::report(&options).await?,

@@ -8,6 +8,7 @@ use tempfile::TempDir;
 use annulus_testkit::child_process::clean_command;
 use annulus_testkit::cluster::agent::{Agent, AgentBuilder};
 use annulus_testkit::cluster::fleet::{RING, WAIT_TIMEOUT};
+use annulus_testkit::limits::limited_agent;
 use annulus_testkit::wait_until;
 
 /// The longest wait for a large store to reach an agent.
@@ -83,7 +84,7 @@ impl Agents {
         );
         let mut command = clean_command("sh");
         command.arg("-c").arg(format!(r#"{shell} exec "$0" "$@""#)).arg(&self.program);
-        let mut agent = AgentBuilder::new(command).config(&config).id(id).spawn();
+        let mut agent = AgentBuilder::new(limited_agent(command)).config(&config).id(id).spawn();
         agent.client = self.client.clone();
         self.list.push(agent);
     }

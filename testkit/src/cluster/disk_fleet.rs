@@ -9,6 +9,7 @@ use tempfile::TempDir;
 
 use crate::cluster::agent::{Agent, AgentBuilder, annulus_command};
 use crate::cluster::fleet::{RING, WAIT_TIMEOUT};
+use crate::limits::limited_agent;
 use crate::{PortLease, wait_until};
 
 /// Returns the live keys in a file of values.
@@ -26,6 +27,8 @@ pub fn keys_in(file: &Path) -> Vec<String> {
 pub struct DiskFleet {
     /// The value of `memberlist.durable` for new processes.
     pub durable: bool,
+    /// Whether new processes have the limits that apply between hosts.
+    pub limited: bool,
     running: BTreeMap<usize, Agent>,
     gossip_ports: Vec<u16>,
     disks: TempDir,
@@ -36,6 +39,7 @@ impl DiskFleet {
     pub fn new(size: usize) -> Self {
         Self {
             durable: true,
+            limited: true,
             running: BTreeMap::new(),
             gossip_ports: PortLease::new(size).release(),
             disks: TempDir::new().unwrap(),
@@ -64,14 +68,17 @@ impl DiskFleet {
     pub fn spawn(&mut self, number: usize, command: Command) {
         let id = format!("n{number}");
         let port = self.gossip_ports[number];
-        let others = self.gossip_ports.iter().filter(|other| **other != port);
+        // Members that share an address would get the sum of their limits.
+        let ip = |number: usize| format!("127.0.0.{}", number + 1);
+        let others = self.gossip_ports.iter().enumerate().filter(|(other, _)| *other != number);
+        let command = if self.limited { limited_agent(command) } else { command };
         let config = json!({
             "node": { "id": id, "address": format!("{id}.test:9095"), "data_dir": self.data_dir(number) },
             "http": { "listen": "127.0.0.1:0" },
             "memberlist": {
-                "bind_addr": ["127.0.0.1"],
+                "bind_addr": [ip(number)],
                 "bind_port": port,
-                "join_members": Vec::from_iter(others.map(|other| format!("127.0.0.1:{other}"))),
+                "join_members": Vec::from_iter(others.map(|(other, port)| format!("{}:{port}", ip(other)))),
                 "durable": self.durable,
             },
             "rings": [{ "name": RING, "heartbeat_period": "1s", "min_ready_duration": "0s" }],

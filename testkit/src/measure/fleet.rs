@@ -17,6 +17,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::child_process::ChildGuard;
+use crate::limits::limited;
 
 /// Maximum time for a fleet to reach an expected state.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -118,9 +119,9 @@ pub fn build_rust_peer(name: &str) -> Result<PathBuf> {
     Ok(target.join("release").join(name))
 }
 
-/// Returns the default configuration, with gossip on a free loopback port and no HTTP server.
+/// Returns the default configuration, with gossip on a free loopback port, the limits between hosts, and no HTTP server.
 pub fn node_config(id: &str, seed: Option<String>) -> Config {
-    let mut config = Config::default();
+    let mut config = limited(Config::default());
     id.clone_into(&mut config.node.id);
     config.memberlist.bind_addr = vec![Ipv4Addr::LOCALHOST.into()];
     config.memberlist.bind_port = 0;

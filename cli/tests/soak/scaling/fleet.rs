@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use annulus_testkit::PortLease;
-use annulus_testkit::cluster::agent::Agent;
+use annulus_testkit::cluster::agent::{Agent, AgentBuilder, annulus_command};
 use annulus_testkit::cluster::fleet::{RING, WAIT_TIMEOUT};
+use annulus_testkit::limits::limited_agent;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
@@ -110,7 +111,7 @@ impl Fleet {
             },
             "rings": [{ "name": RING, "replication_factor": 1, "min_ready_duration": "0s" }],
         });
-        let agent = Agent::builder(&config.to_string()).id(&id).start();
+        let agent = AgentBuilder::new(limited_agent(annulus_command())).config(&config.to_string()).id(&id).start();
         pod.port = agent.gossip.as_ref().and_then(|address| address.rsplit_once(':')?.1.parse().ok());
         self.running.insert(pod.slot, Running { pod, agent });
     }
