@@ -132,10 +132,7 @@ impl Handler<OpenStream> for TransportActor {
         }
         let queue = self.one_way.of(exchange.to);
         Box::pin(async move {
-            let has_receipt = queue.in_turn(exchange.bytes.len(), send(&shared, &exchange)).await??;
-            if has_receipt || !shared.uses_receipts() {
-                queue.reset_pace();
-            }
+            queue.in_turn(&exchange.bytes, &shared.wire.options(), send(&shared, &exchange)).await?;
             Ok(None)
         })
     }
@@ -161,13 +158,13 @@ async fn request(shared: &TransportShared, exchange: &OpenStream) -> Result<Opti
     mismatch::check(shared, exchange.to, &result, deadline).await.map_or(result, Err)
 }
 
-/// Sends a one-way message on a new stream, and returns whether the peer responded with a receipt.
+/// Sends a one-way message on a new stream, and returns whether the peer accepts streams at a high rate.
 async fn send(shared: &TransportShared, exchange: &OpenStream) -> Result<bool, ContactError> {
     let deadline = tokio::time::Instant::now() + exchange.timeout;
     let io = async {
         let mut stream = shared.transport.connect(exchange.to, deadline).await?;
         streams::write(&mut stream, &exchange.bytes).await?;
-        Ok(streams::wait_for_close(&mut stream).await == RECEIPT)
+        Ok(streams::wait_for_close(&mut stream).await == RECEIPT || !shared.uses_receipts())
     };
     let result = tokio::time::timeout_at(deadline, io).await.map_err(|_| timed_out(exchange))?;
     result.map_err(|error: streams::StreamError| error.contact())

@@ -3,10 +3,15 @@
 //! A message that exceeds a packet has a stream of its own, and a peer closes the streams that exceed its limits. Such
 //! messages therefore queue for each peer. Streams that expect a response, such as probes, never wait here.
 //!
+//! A writer repeats its request until it is confirmed. A *direct* message, which is meant for this peer alone, is
+//! therefore skipped while an equal one is queued. Otherwise repetitions would fill a slow queue.
+//!
 //! With `transport: udp`, releases up to 0.1.4 accept only 50 streams a second from a member. Later ones accept far
-//! more, and show it by responding with [`RECEIPT`]. Only streams without a receipt count towards the lower rate.
+//! more, and show it by responding with [`RECEIPT`]. Only streams without a receipt count towards the lower rate. Above
+//! it, direct messages wait and broadcasts are dropped, because the peer also gets those from relays and repairs.
 
-use std::collections::BTreeMap;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -14,6 +19,9 @@ use std::time::Duration;
 
 use annulus_core::rate::{Rate, TokenBucket};
 use annulus_core::swim::{ContactError, ContactErrorKind};
+use annulus_core::wire::compact::is_compact;
+use annulus_core::wire::{PacketOptions, StreamDecoder, StreamMessage, StreamSide};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout};
@@ -30,8 +38,8 @@ const MAX_OPEN: usize = 12;
 /// The rate of streams without a receipt. It leaves a tenth of an earlier release's limit for requests.
 const WITHOUT_RECEIPT: Rate = Rate { per_second: 45.0, burst: 225 };
 
-/// Maximum time in the queue. Writers repeat their requests, so a longer queue would hold mostly repetitions.
-const MAX_WAIT: Duration = Duration::from_secs(1);
+/// Maximum time in the queue.
+const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// Maximum time for which a stream counts as open. Streams that hang in a partition must not block others after it.
 const MAX_TURN: Duration = Duration::from_secs(1);
@@ -63,37 +71,82 @@ pub(super) struct PeerQueue {
     turns: Semaphore,
     waiting: ByteBudget,
     pace: Mutex<TokenBucket>,
+    /// The direct messages that had to wait, until their turn ends.
+    direct: Mutex<BTreeSet<Bytes>>,
+}
+
+/// An entry of [`PeerQueue::direct`], removed on drop.
+struct Listed<'a> {
+    queue: &'a PeerQueue,
+    message: Bytes,
+}
+
+impl Drop for Listed<'_> {
+    fn drop(&mut self) {
+        self.queue.direct.lock().remove(&self.message);
+    }
+}
+
+/// Returns the message in an encoded stream, if it is direct. Equal messages differ once they are encrypted.
+fn direct_message(stream: &[u8], options: &PacketOptions) -> Option<Bytes> {
+    let mut decoder = StreamDecoder::new(options, StreamSide::Accepted);
+    decoder.feed(stream).ok()?;
+    match decoder.poll().ok()?? {
+        StreamMessage::User(message) if is_compact(&message) => Some(message),
+        _ => None,
+    }
 }
 
 impl Default for PeerQueue {
     fn default() -> Self {
-        Self { turns: Semaphore::new(MAX_OPEN), waiting: ByteBudget::new(MAX_QUEUED_BYTES), pace: Mutex::default() }
+        Self {
+            turns: Semaphore::new(MAX_OPEN),
+            waiting: ByteBudget::new(MAX_QUEUED_BYTES),
+            pace: Mutex::default(),
+            direct: Mutex::default(),
+        }
     }
 }
 
 impl PeerQueue {
-    /// Runs `send`, which streams `len` bytes, when the peer can accept another stream.
-    pub(super) async fn in_turn<T>(&self, len: usize, send: impl Future<Output = T>) -> Result<T, ContactError> {
+    /// Runs `send` when the peer can accept another stream. `send` writes `stream`, which was encoded with `options`,
+    /// and returns whether the peer accepts a high rate.
+    pub(super) async fn in_turn(
+        &self,
+        stream: &[u8],
+        options: &PacketOptions,
+        send: impl Future<Output = Result<bool, ContactError>>,
+    ) -> Result<(), ContactError> {
         let overloaded = || ContactError::new(ContactErrorKind::Other, "too many messages are queued for this peer");
-        let turn = self.wait_for_turn(len).await.ok_or_else(overloaded)?;
+        let direct = LazyCell::new(|| direct_message(stream, options));
+        let must_wait = self.turns.available_permits() == 0;
+        let listed = match must_wait.then(|| direct.as_ref()).flatten() {
+            Some(message) if !self.direct.lock().insert(message.clone()) => return Ok(()),
+            message => message.map(|message| Listed { queue: self, message: message.clone() }),
+        };
+        let turn = self.wait_for_turn(stream.len()).await.ok_or_else(overloaded)?;
 
-        let delay = self.pace.lock().acquire(Instant::now().into_std(), WITHOUT_RECEIPT);
-        if !delay.is_zero() {
+        let now = Instant::now().into_std();
+        if !self.pace.lock().try_acquire(now, WITHOUT_RECEIPT) {
+            if direct.is_none() {
+                return Err(overloaded());
+            }
+            let delay = self.pace.lock().acquire(now, WITHOUT_RECEIPT);
             sleep(delay).await;
         }
 
         let mut send = pin!(send);
         let early = timeout(MAX_TURN, &mut send).await;
         drop(turn);
-        Ok(match early {
-            Ok(sent) => sent,
-            Err(_) => send.await,
-        })
-    }
-
-    /// Records that the peer accepts streams at a high rate.
-    pub(super) fn reset_pace(&self) {
-        *self.pace.lock() = TokenBucket::default();
+        drop(listed);
+        let accepts_high_rate = match early {
+            Ok(sent) => sent?,
+            Err(_) => send.await?,
+        };
+        if accepts_high_rate {
+            *self.pace.lock() = TokenBucket::default();
+        }
+        Ok(())
     }
 
     async fn wait_for_turn(&self, len: usize) -> Option<SemaphorePermit<'_>> {

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use annulus_core::backoff::Backoff;
+use annulus_core::wire::compact::{Compact, CompactMessage};
 use annulus_core::wire::message::Ping;
 use annulus_core::wire::{Key, Keyring, PacketOptions, encode_request};
 use bytes::Bytes;
@@ -103,13 +104,16 @@ fn one_way_stream_stays_open_until_the_peer_closes_it() {
     });
 }
 
-/// Starts an actor with `transport: udp`, and returns a function that sends a one-way stream through it.
-fn one_way_sender(network: &MemoryNetwork, to: SocketAddr) -> impl AsyncFn() -> bool + use<> {
-    let mut shared = shared(Arc::new(network.endpoint(US.parse().unwrap())), &PacketOptions::default());
+/// Starts an actor with `transport: udp`, and returns a function that streams an encrypted request with a given id.
+fn one_way_sender(network: &MemoryNetwork, to: SocketAddr) -> impl AsyncFn(u32) -> bool + use<> {
+    let options = options("prod", Some(1));
+    let mut shared = shared(Arc::new(network.endpoint(US.parse().unwrap())), &options);
     Arc::get_mut(&mut shared).unwrap().plaintext = Some(TransportKind::Udp);
     let actor = TransportActor::new(shared).start();
-    async move || {
-        let stream = OpenStream { to, bytes: "x".into(), expect_reply: false, timeout: Duration::from_secs(60) };
+    async move |id: u32| {
+        let save = Compact { from: "n".into(), body: CompactMessage::Save { id: id.into(), pairs: Bytes::new() } };
+        let bytes = encode_request(&StreamMessage::User(save.encode()), &options, &mut rand::make_rng::<StdRng>());
+        let stream = OpenStream { to, bytes, expect_reply: false, timeout: Duration::from_secs(60) };
         actor.send(stream).await.unwrap().is_ok()
     }
 }
@@ -133,9 +137,9 @@ fn one_way_streams_stay_within_the_limits_of_an_earlier_release() {
             }
         });
         for _ in 0..30 {
-            futures_util::future::join_all((0..30).map(|_| send())).await;
+            futures_util::future::join_all((0..30).chain(20..30).map(async |id| send(id).await)).await;
         }
-        assert_eq!(peer.counters().snapshot().streams_in, 900);
+        assert_eq!(peer.counters().snapshot().streams_in, 900, "queued requests are not repeated");
     });
 }
 
@@ -146,9 +150,9 @@ fn hanging_one_way_streams_do_not_block_later_ones() {
         let network = MemoryNetwork::new();
         let peer = network.endpoint("10.0.0.2:7946".parse().unwrap());
         let send = one_way_sender(&network, peer.local_addr());
-        let sends = (0..16).map(async |number| {
+        let sends = (0..16).map(async |number: u32| {
             tokio::time::sleep(Duration::from_millis(200) * number).await;
-            send().await
+            send(number).await
         });
         futures_util::future::join_all(sends).await;
         for _ in 0..16 {

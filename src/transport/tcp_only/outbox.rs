@@ -20,7 +20,8 @@ use tokio::time::Instant;
 
 /// Maximum queued packets per destination. Concurrent writes and their confirmations cause bursts of this size.
 const MAX_QUEUED_PER_DESTINATION: usize = 256;
-/// The same limit once the outbox is half full, so that a few stalled destinations cannot fill it.
+/// The same limit once the outbox holds half of its packets or an eighth of its bytes. A few stalled destinations must
+/// not fill it, and a long queue of large packets would delay probes.
 const MAX_QUEUED_WHEN_CROWDED: usize = 32;
 /// Maximum concurrent writes per destination. More than one, so that a large packet does not delay a small one.
 pub(super) const MAX_WRITES_PER_DESTINATION: usize = 2;
@@ -110,20 +111,20 @@ impl PacketOutbox {
             return None;
         }
         self.forget(now);
-        let is_crowded = self.waiting >= MAX_WAITING / 2 || self.bytes >= MAX_BYTES / 2;
+        let is_crowded = self.waiting >= MAX_WAITING / 2 || self.bytes >= MAX_BYTES / 8;
         let max_queued = if is_crowded { MAX_QUEUED_WHEN_CROWDED } else { MAX_QUEUED_PER_DESTINATION };
         let destination = self.destinations.entry(to).or_default();
         if destination.waiting.is_empty() {
             self.turns.push_back(to);
         }
         let mut dropped = 0;
-        if destination.waiting.len() >= max_queued
+        while destination.waiting.len() >= max_queued
             && let Some(oldest) = destination.waiting.pop_front()
         {
             self.waiting -= 1;
             self.bytes -= oldest.packet.len();
             self.unfinished.remove(&oldest.number);
-            dropped = 1;
+            dropped += 1;
         }
         self.waiting += 1;
         self.bytes += packet.len();
