@@ -125,7 +125,7 @@ impl Serialize for EncodedJson {
 
 impl<'de> Deserialize<'de> for EncodedJson {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(sink::FIRST_CAPACITY);
         match *IS_STANDARD {
             true => Canonical::value(&mut bytes).deserialize(deserializer)?,
             false => serde_cbor::to_writer(&mut bytes, &Json::deserialize(deserializer)?).map_err(D::Error::custom)?,

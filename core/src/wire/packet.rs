@@ -5,6 +5,7 @@
 //!
 //! Sources: memberlist v0.6.0, net.go, `rawSendMsgPacket`, `ingestPacket` and `handleCommand`.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
@@ -22,7 +23,6 @@ use super::layers::crc::{self, CRC_HEADER};
 use super::layers::crypt::{self, EncryptionVersion};
 use super::layers::label::{self, Label};
 use super::message::Message;
-use super::msgpack::write::Writer;
 
 /// Label, encryption and compression settings for packets and streams.
 ///
@@ -277,11 +277,7 @@ pub fn encode_message(message: &Message) -> Bytes {
         Message::Suspect(suspect) => body::write_suspect(suspect),
         Message::Alive(alive) => body::write_alive(alive),
         Message::Dead(dead) => body::write_dead(dead),
-        Message::User(payload) => {
-            let mut writer = Writer::new(kind::USER);
-            writer.append(payload);
-            writer.into_bytes()
-        }
+        Message::User(payload) => [&[kind::USER], &payload[..]].concat(),
         Message::Nack(nack) => body::write_nack(nack),
     }
     .into()
@@ -310,8 +306,12 @@ pub fn packet_overhead(options: &PacketOptions) -> usize {
 /// operating system, and not a copy of another: a repeated nonce breaks the encryption of the whole cluster.
 #[must_use]
 pub fn encode_packets(parts: &[Bytes], options: &PacketOptions, crc: bool, nonces: &mut impl CryptoRng) -> Vec<Bytes> {
-    let (small, large): (Vec<Bytes>, Vec<Bytes>) =
-        parts.iter().cloned().partition(|part| part.len() <= COMPOUND_MAX_PART);
+    let is_small = |part: &Bytes| part.len() <= COMPOUND_MAX_PART;
+    let mut small = Cow::Borrowed(parts);
+    if !parts.iter().all(is_small) {
+        small.to_mut().retain(is_small);
+    }
+    let large = parts.iter().filter(|part| !is_small(part)).cloned();
     let compounds = small.chunks(COMPOUND_MAX_PARTS).map(|group| match group {
         [single] => single.clone(),
         _ => {

@@ -18,7 +18,7 @@ use crate::kv::undecodable::Undecodable;
 const NULL: u8 = 0xf6;
 
 /// Enough for a small value, whose buffer would otherwise grow several times.
-const FIRST_CAPACITY: usize = 256;
+pub(in crate::kv) const FIRST_CAPACITY: usize = 256;
 
 thread_local! {
     static PENDING: Cell<Option<Original<()>>> = const { Cell::new(None) };

@@ -8,28 +8,30 @@ const MAX_DIGITS: usize = 767;
 
 /// Iterates over the number literals of a valid JSON text.
 pub(super) fn of(text: &str) -> impl Iterator<Item = &str> {
-    let mut bytes = text.bytes().enumerate().peekable();
+    let mut rest = text;
     std::iter::from_fn(move || {
         loop {
-            match bytes.next()? {
-                (_, b'"') => loop {
-                    match bytes.next()?.1 {
-                        b'"' => break,
-                        b'\\' => _ = bytes.next(),
-                        _ => {}
-                    }
-                },
-                (start, b'-' | b'0'..=b'9') => {
-                    while bytes
-                        .next_if(|(_, byte)| matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-'))
-                        .is_some()
-                    {}
-                    return text.get(start..bytes.peek().map_or(text.len(), |(end, _)| *end));
-                }
-                _ => {}
-            }
+            rest = &rest[rest.bytes().position(|byte| matches!(byte, b'"' | b'-' | b'0'..=b'9'))?..];
+            let Some(string) = rest.strip_prefix('"') else { break };
+            rest = after_string(string)?;
         }
+        let len =
+            rest.bytes().take_while(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-')).count();
+        let (number, after) = rest.split_at(len);
+        rest = after;
+        Some(number)
     })
+}
+
+/// Returns the text after the first quote that is not escaped.
+fn after_string(mut rest: &str) -> Option<&str> {
+    loop {
+        let (before, after) = rest.split_once('"')?;
+        if before.bytes().rev().take_while(|byte| *byte == b'\\').count().is_multiple_of(2) {
+            return Some(after);
+        }
+        rest = after;
+    }
 }
 
 /// Returns `true` if parsing and storing the literal preserves its value.
