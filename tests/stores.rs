@@ -3,6 +3,7 @@
 mod backend_servers;
 mod backends;
 mod bulk_reads;
+mod bursts;
 mod changing_types;
 mod consul_acls;
 mod consul_load;

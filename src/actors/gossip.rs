@@ -1,6 +1,7 @@
 //! The gossip store actor, which drives the `kv` gossip core.
 
 mod backlog;
+pub(crate) mod candidates;
 pub(crate) mod catch_up;
 pub(crate) mod client;
 pub(crate) mod confirmations;

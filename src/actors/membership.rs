@@ -10,6 +10,7 @@ mod publisher;
 mod requests;
 pub(crate) mod seed_tracker;
 pub(crate) mod seeds;
+mod sending;
 pub(crate) mod shared;
 #[cfg(feature = "dns-srv")]
 pub(crate) mod srv;

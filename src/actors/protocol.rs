@@ -128,12 +128,11 @@ message!(LeaveCluster => bool);
 /// operating system has accepted those packets. An acknowledged write has therefore already left the process. Fails if
 /// there are other members and sending to all of them fails.
 ///
-/// The response has its own channel, so that a sender can queue the message without waiting for room in the mailbox.
+/// Sent in batches, so the response has its own channel.
 pub(crate) struct BroadcastUpdates {
     pub(crate) updates: Vec<UserBroadcast>,
     pub(crate) sent: tokio::sync::oneshot::Sender<Result<(), BroadcastError>>,
 }
-message!(BroadcastUpdates => ());
 
 /// The error returned when an update could not be sent to any other member.
 #[derive(Debug, thiserror::Error)]
@@ -143,9 +142,8 @@ pub(crate) struct BroadcastError {
     pub(crate) reason: String,
 }
 
-/// A compact message from the local store to the stores of other nodes.
+/// A compact message from the local store to the stores of other nodes. Sent in batches.
 pub(crate) struct SendCompact(pub(crate) Outbound);
-message!(SendCompact => ());
 
 /// Runs a gossip round now instead of at the next tick, to speed up leaving. Responds with the number of local updates
 /// still queued.
@@ -239,10 +237,14 @@ pub(crate) enum TransferOrder {
     Imported,
     /// Request these keys from an older member.
     FetchByName(Vec<String>),
-    /// Confirm the write `id` once this key, or every key, is on the disk.
-    Save { key: Option<String>, id: u64 },
 }
 message!(TransferOrder => ());
+
+/// Confirms the write `id` once this key, or every key, is on the disk. Sent in batches, which share a sync.
+pub(crate) struct SaveKey {
+    pub(crate) key: Option<String>,
+    pub(crate) id: u64,
+}
 
 /// Accepts the local keys as complete. Responds with the descriptions of the doubts that this has ended, or with `None`
 /// if it has ended a wait instead.

@@ -112,11 +112,12 @@ pub enum Input {
     Leave,
     /// Queues a broadcast to all members.
     Broadcast(UserBroadcast),
-    /// Gossips the queued broadcasts immediately instead of in the next round, so that a write that was just
-    /// acknowledged survives a crash of this node.
+    /// Runs a gossip round immediately.
     GossipNow,
-    /// Sends a message to one peer, or starts a push/pull.
-    Send(Outbound),
+    /// Immediately gossips the broadcasts of this many local writes, so that they survive a crash of this node.
+    GossipWrites(usize),
+    /// Sends messages to single peers, or starts push/pulls. Messages for the same member share packets.
+    Send(Vec<Outbound>),
     /// Replaces this node's metadata. Metadata over [`MAX_META`](super::MAX_META) bytes is rejected and counted. Does
     /// nothing if the metadata is unchanged or this node has left.
     UpdateMeta(Bytes),

@@ -4,22 +4,26 @@
 
 pub(super) mod beat_queue;
 pub(super) mod broadcasts;
+pub(super) mod direct;
 mod key_broadcast;
 pub(super) mod transmit_queue;
+pub(super) mod writes;
 
-use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use self::broadcasts::MIN_TRANSMITS;
+use self::broadcasts::{MIN_TRANSMITS, StreamRound, Streamed};
+use self::transmit_queue::Oversized;
 use super::effects::Effects;
 use super::members::member::Member;
+use super::members::place::Place;
 use super::shared::Shared;
 use super::timers::Timer;
 use super::zones::Traffic;
 use crate::wire::compact::{BEAT_LEN, Beat, Compact, CompactMessage};
-use crate::wire::message::{MemberState, Message, NodeName};
+use crate::wire::message::{MemberState, Message};
 use crate::wire::{COMPOUND_HEADER, COMPOUND_PART, encode_message};
 
 /// Maximum overhead of a heartbeat message, excluding the beats and the sender's name.
@@ -29,8 +33,8 @@ const BEATS_OVERHEAD: usize = 16;
 /// second. At higher rates, each heartbeat is retransmitted less often.
 const MAX_BEAT_PACKETS: usize = 8;
 
-/// Maximum oversized broadcasts streamed per member and round. Each needs a connection.
-const MAX_STREAMS_PER_TARGET: usize = 2;
+/// The number of probe intervals for which a probe without a direct ack counts as evidence of packet loss.
+const LOSS_MEMORY: u32 = 60;
 
 /// The scheduling state of the periodic rounds. An idle node sets no timer for them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -112,6 +116,8 @@ impl EarlyRounds {
 enum RoundScope {
     /// All queued broadcasts.
     All,
+    /// Like `All`, between the regular rounds.
+    Extra,
     /// User broadcasts, except those in the heartbeat queues. Membership messages keep their normal pace, because
     /// retransmissions sent in a burst could all be lost together.
     Updates,
@@ -125,13 +131,8 @@ pub(super) fn gossip(now: Instant, shared: &mut Shared) {
 /// Runs a round immediately. If the round is only for heartbeats, it goes to one member, and the regular rounds spread
 /// them further.
 pub(super) fn gossip_now(now: Instant, shared: &mut Shared) {
-    if shared.broadcasts.take_wrote_beats() && !shared.audience().compact {
-        // The local writer is waiting for this round, so leave other nodes' heartbeats in the full encoding to the
-        // regular round.
-        return round(now, RoundScope::Updates, 1, shared);
-    }
     let nodes = if shared.broadcasts.has_only_beats() { 1 } else { shared.config.gossip_nodes };
-    round(now, RoundScope::All, nodes, shared);
+    round(now, RoundScope::Extra, nodes, shared);
 }
 
 /// The messages for one target, and the packets that carry them.
@@ -141,39 +142,85 @@ struct Encoded {
     packets: Vec<Bytes>,
 }
 
-fn round(now: Instant, scope: RoundScope, nodes: usize, shared: &mut Shared) {
+/// Sends messages to a target. The targets of a round nearly always get the same messages, so this reuses the `last`
+/// compressed and encrypted packets.
+fn send_parts(target: &Member, parts: &[Bytes], last: &mut Option<Encoded>, shared: &mut Shared) {
+    let Some(to) = target.socket_addr().filter(|_| !parts.is_empty()) else { return };
+    let crc = target.supports_checksums();
+    last.take_if(|last| last.parts != parts || last.crc != crc);
+    let encoded =
+        last.get_or_insert_with(|| Encoded { parts: parts.to_vec(), crc, packets: shared.packets(parts, crc) });
+    shared.send_packets(to, &encoded.packets);
+}
+
+/// Chooses the targets of a round, and streams oversized broadcasts to them. Returns no targets if nothing is queued.
+fn begin_round(now: Instant, scope: RoundScope, nodes: usize, shared: &mut Shared) -> Vec<Arc<Member>> {
     let audience = shared.audience();
     shared.broadcasts.clear_without_recipients(audience);
     if shared.broadcasts.len() == 0 {
-        return;
+        return Vec::new();
     }
     let window = shared.config.gossip_to_dead_time;
     let mut targets = shared.choose(Traffic::Gossip, nodes, |member| is_gossip_target(member, now, window));
     if shared.broadcasts.has_annulus_only() {
         targets.extend(shared.missing_ours(&targets, |member| is_gossip_target(member, now, window)));
     }
-    let room = shared.message_budget().saturating_sub(COMPOUND_HEADER);
-    let limits = shared.retransmit_limits();
-    let readers = targets.iter().filter(|target| target.reads_compact()).count();
-    let beats = if scope == RoundScope::All { beats(readers, room, shared) } else { Vec::new() };
-    let overflow: Vec<Bytes> = beats.chunks(1).skip(1).flat_map(|message| shared.packets(message, true)).collect();
-    // The targets nearly always get the same messages, so reuse the compressed and encrypted packets.
-    let mut last: Option<Encoded> = None;
-    for target in targets {
-        let Some(to) = target.socket_addr() else { continue };
-        let fits = room.saturating_sub(COMPOUND_PART);
-        let own_types = target.reads_own_types();
-        let full_beats = scope == RoundScope::All && !target.reads_compact();
-        let mut oversized = shared.broadcasts.fetch_oversized(fits, MAX_STREAMS_PER_TARGET, limits[0], own_types);
-        if full_beats {
-            let left = MAX_STREAMS_PER_TARGET - oversized.len();
-            oversized.extend(shared.broadcasts.fetch_oversized_full_beats(fits, left, limits[0]));
-        }
-        for message in oversized {
+    if !shared.broadcasts.has_only_beats() {
+        stream_oversized(now, scope, &targets, shared);
+    }
+    targets
+}
+
+fn stream_oversized(now: Instant, scope: RoundScope, targets: &[Arc<Member>], shared: &mut Shared) {
+    let up_to = match scope {
+        // The writer has streamed its update to every member, so relays can wait for the regular rounds.
+        RoundScope::Extra | RoundScope::Updates if peers_in_direct_reach(now, shared).is_some() => Streamed::Local,
+        RoundScope::Updates => Streamed::Relayed,
+        RoundScope::All | RoundScope::Extra => Streamed::Heartbeats,
+    };
+    let round = StreamRound {
+        up_to,
+        fits: shared.message_budget().saturating_sub(COMPOUND_HEADER + COMPOUND_PART),
+        limit: shared.retransmit_limit(),
+        targets,
+        members: &shared.members,
+        local: &shared.local.name,
+    };
+    for Oversized { message, to } in shared.broadcasts.fetch_oversized(&round) {
+        for to in to {
             shared.effects.stats.broadcasts_streamed += 1;
             // Queued messages are encoded for packets. Strip the type byte, because the stream encoder adds its own.
             shared.stream_user(to, message.slice(1..));
         }
+    }
+}
+
+/// Returns the number of peers if every round goes to all of them, no recent probe has lost a packet, and all of them
+/// find missed updates by comparing digests.
+fn peers_in_direct_reach(now: Instant, shared: &mut Shared) -> Option<usize> {
+    let memory = shared.config.probe_interval.saturating_mul(LOSS_MEMORY);
+    let has_loss = shared.ack_missed_at.is_some_and(|missed| now.saturating_duration_since(missed) < memory);
+    if has_loss || shared.audience().others || Place::of(&shared.local.meta).is_some() {
+        return None;
+    }
+    let window = shared.config.gossip_to_dead_time;
+    let peers = shared.members.iter().filter(|one| !shared.is_self(&one.name) && is_gossip_target(one, now, window));
+    let most = shared.config.gossip_nodes;
+    Some(peers.take(most.saturating_add(1)).count()).filter(|peers| (1..=most).contains(peers))
+}
+
+fn round(now: Instant, scope: RoundScope, nodes: usize, shared: &mut Shared) {
+    let targets = begin_round(now, scope, nodes, shared);
+    let room = shared.message_budget().saturating_sub(COMPOUND_HEADER);
+    let limits = shared.retransmit_limits();
+    let readers = targets.iter().filter(|target| target.reads_compact()).count();
+    let beats = if scope == RoundScope::Updates { Vec::new() } else { beats(readers, room, shared) };
+    let overflow: Vec<Bytes> = beats.chunks(1).skip(1).flat_map(|message| shared.packets(message, true)).collect();
+    let mut last = None;
+    for target in targets {
+        let Some(to) = target.socket_addr() else { continue };
+        let own_types = target.reads_own_types();
+        let full_beats = scope != RoundScope::Updates && !target.reads_compact();
         let mut parts = Vec::new();
         let mut left = room;
         if let Some(beats) = beats.first().filter(|_| target.reads_compact()) {
@@ -190,16 +237,7 @@ fn round(now: Instant, scope: RoundScope, nodes: usize, shared: &mut Shared) {
             let taken: usize = parts.iter().map(|part| part.len() + COMPOUND_PART).sum();
             parts.extend(shared.broadcasts.fetch_full_beats(room.saturating_sub(taken), limits[0]));
         }
-        if parts.is_empty() {
-            continue;
-        }
-        let crc = target.supports_checksums();
-        let packets = match last.take() {
-            Some(last) if last.parts == parts && last.crc == crc => last.packets,
-            _ => shared.packets(&parts, crc),
-        };
-        shared.send_packets(to, &packets);
-        last = Some(Encoded { parts, crc, packets });
+        send_parts(&target, &parts, &mut last, shared);
     }
 }
 
@@ -223,36 +261,11 @@ fn beats(readers: usize, room: usize, shared: &mut Shared) -> Vec<Bytes> {
     first.chunks(half).chain(rest.chunks(whole)).map(message).collect()
 }
 
-/// Sends a message to a random alive member that supports the compact encoding.
-pub(super) fn send_compact(bytes: Bytes, shared: &mut Shared) {
-    let target = shared.choose(Traffic::Comparison, 1, |member| member.state == MemberState::Alive);
-    if let Some(member) = target.first() {
-        send_user(&member.name, bytes, shared);
-    }
-}
-
 /// Returns whether a member is a gossip target. Recently dead members are, so that they can refute if they are alive.
 fn is_gossip_target(member: &Member, now: Instant, window: Duration) -> bool {
     match member.state {
         MemberState::Alive | MemberState::Suspect => true,
         MemberState::Dead => now.saturating_duration_since(member.since) <= window,
         MemberState::Left => false,
-    }
-}
-
-/// Sends a user message to one member: as a packet if it fits, otherwise over a stream.
-///
-/// Source: memberlist v0.6.0, memberlist.go, `SendBestEffort` and `SendReliable`, between which its caller chooses.
-pub(super) fn send_user(to: &NodeName, bytes: Bytes, shared: &mut Shared) {
-    let Some(member) = shared.members.get(to) else {
-        return shared.effects.stats.refuse_message("send_to_unknown_member");
-    };
-    let crc = member.supports_checksums();
-    let Some(to): Option<SocketAddr> = member.socket_addr() else { return };
-    let message = encode_message(&Message::User(bytes.clone()));
-    if message.len() <= shared.message_budget() {
-        shared.send_parts(to, &[message], crc);
-    } else {
-        shared.stream_user(to, bytes);
     }
 }

@@ -134,6 +134,7 @@ impl Probing {
     pub(super) fn timeout_due(&mut self, now: Instant, seq_no: u32, shared: &mut Shared) {
         let Some(probe) = self.current.as_mut().filter(|probe| probe.seq_no == seq_no) else { return };
         let Some(target) = shared.members.get(&probe.target).cloned() else { return };
+        shared.ack_missed_at = Some(now);
         probe.send_indirect_pings(&target, shared);
         probe.send_stream_ping(now, &target, shared);
     }

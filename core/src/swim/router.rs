@@ -3,6 +3,7 @@
 //! The state machines do not reference each other. Each returns its results, and this module passes them to the others.
 //! [`Swim::handle`] defines the order of the steps, and the functions below it select the state machines.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,9 @@ use bytes::Bytes;
 
 use super::Swim;
 use super::api::{ExchangeId, Input, Output};
-use super::gossip::{gossip, gossip_now, send_compact, send_user};
+use super::gossip::direct::{send_compact, send_user};
+use super::gossip::writes::gossip_writes;
+use super::gossip::{gossip, gossip_now};
 use super::push_pull::contact::{Contact, ContactError, ContactErrorKind};
 use super::push_pull::merge;
 use super::push_pull::{AcceptedPushPull, COMPACT_PLACEHOLDER, DialedPushPull, Purpose};
@@ -81,9 +84,8 @@ impl Swim {
                 }
             }
             Input::GossipNow => gossip_now(now, shared),
-            Input::Send(Outbound::ToMember { to, bytes }) => send_user(&to, bytes, shared),
-            Input::Send(Outbound::ToRandomPeer(bytes)) => send_compact(bytes, shared),
-            Input::Send(Outbound::PushPull) => self.push_pulls.begin_with_random(now, 1, Purpose::Repair, shared),
+            Input::GossipWrites(writes) => gossip_writes(now, writes, shared),
+            Input::Send(messages) => self.on_send(now, messages),
             Input::UpdateMeta(meta) => shared.update_meta(meta),
             Input::SetKeyring(keyring) => shared.config.packet.keyring = keyring,
             Input::CheckLabel { id, label } => self.label_checks.begin(now, id, label, shared),
@@ -146,6 +148,21 @@ impl Swim {
     }
 
     // Packets
+
+    fn on_send(&mut self, now: Instant, messages: Vec<Outbound>) {
+        let shared = &mut self.shared;
+        let mut by_member = BTreeMap::<_, Vec<_>>::new();
+        for message in messages {
+            match message {
+                Outbound::ToMember { to, bytes } => by_member.entry(to).or_default().push(bytes),
+                Outbound::ToRandomPeer(bytes) => send_compact(bytes, shared),
+                Outbound::PushPull => self.push_pulls.begin_with_random(now, 1, Purpose::Repair, shared),
+            }
+        }
+        for (to, messages) in by_member {
+            send_user(&to, messages, shared);
+        }
+    }
 
     fn on_packet(&mut self, now: Instant, from: SocketAddr, bytes: &Bytes) {
         self.shared.effects.stats.packets_received += 1;

@@ -32,6 +32,8 @@ pub(super) struct Shared {
     pub(super) zones: Zones,
     /// When another node last announced this node's name. Messages addressed to that name may go to the other node.
     pub(super) name_conflict_at: Option<Instant>,
+    /// When a probe last got no direct ack in time.
+    pub(super) ack_missed_at: Option<Instant>,
     /// The local health score.
     pub(super) awareness: Awareness,
     pub(super) broadcasts: Broadcasts,
@@ -50,6 +52,7 @@ impl Shared {
             local,
             is_leaving: false,
             name_conflict_at: None,
+            ack_missed_at: None,
             members: MemberTable::new(&mut nonces),
             broadcasts: Broadcasts::new(),
             effects: Effects::new(rng, nonces),

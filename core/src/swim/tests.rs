@@ -17,6 +17,7 @@ mod properties;
 mod rules;
 mod size;
 mod stalls;
+mod writes;
 mod zones;
 
 const fn secs(seconds: u64) -> std::time::Duration {

@@ -26,13 +26,15 @@ pub(crate) struct Confirmations(Mutex<Waiting>);
 #[derive(Debug)]
 struct Waiting {
     next: u64,
+    /// The number of entries after the last cleanup.
+    used: usize,
     by_id: BTreeMap<u64, mpsc::UnboundedSender<Confirmation>>,
 }
 
 impl Confirmations {
     /// Ids start at the time, so that a late response to an earlier process confirms nothing.
     pub(super) fn new(now: Now) -> Self {
-        Self(Mutex::new(Waiting { next: now.unix.as_nanos() as u64, by_id: BTreeMap::new() }))
+        Self(Mutex::new(Waiting { next: now.unix.as_nanos() as u64, used: 0, by_id: BTreeMap::new() }))
     }
 
     /// Returns a new write id and a receiver for its confirmations.
@@ -41,8 +43,11 @@ impl Confirmations {
         let mut waiting = self.0.lock();
         waiting.next += 1;
         let id = waiting.next;
-        // Remove the entries whose receivers were dropped.
-        waiting.by_id.retain(|_, sender| !sender.is_closed());
+        // Remove the entries whose receivers were dropped, but only when the map has doubled.
+        if waiting.by_id.len() > 2 * waiting.used {
+            waiting.by_id.retain(|_, sender| !sender.is_closed());
+            waiting.used = waiting.by_id.len();
+        }
         waiting.by_id.insert(id, sender);
         (id, kept)
     }

@@ -19,7 +19,8 @@ use super::shared::GossipShared;
 use crate::actors::diagnostics::notices::{self, Notice};
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-use crate::actors::protocol::{DiskTask, SetMeta, TransferOrder};
+use crate::actors::protocol::{DiskTask, SaveKey, SetMeta};
+use crate::actors::supervision::batch::Outbox;
 
 /// A durable node's connection to its disk.
 pub(crate) struct DiskLink {
@@ -29,8 +30,8 @@ pub(crate) struct DiskLink {
     /// When the previous process last had changes that it could not save, in Unix milliseconds.
     pub(crate) unsaved_at: Option<i64>,
     pub(crate) tasks: Recipient<DiskTask>,
-    /// The gossip actor.
-    pub(crate) orders: Recipient<TransferOrder>,
+    /// Requests to the gossip actor.
+    pub(crate) saves: Outbox<SaveKey>,
     /// The owner without its labels, which can change.
     pub(crate) owner: Owner,
     /// With two stores, the mirror actor sets this.
@@ -67,7 +68,7 @@ impl GossipShared {
         let (id, mut confirmed) = self.confirmations.register();
         let begun = tokio::time::Instant::now();
         loop {
-            link.orders.do_send(TransferOrder::Save { key: None, id });
+            link.saves.send(SaveKey { key: None, id });
             if tokio::time::timeout(RETRY_INTERVAL, confirmed.recv()).await.is_ok() {
                 return Ok(());
             }

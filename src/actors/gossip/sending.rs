@@ -39,7 +39,7 @@ impl Sending {
         }
         let keys: Vec<_> = updates.iter().filter(|update| update.local).map(|update| update.key.clone()).collect();
         let (response, sent) = oneshot::channel();
-        shared.broadcasts.do_send(BroadcastUpdates { updates, sent: response });
+        shared.broadcasts.send(BroadcastUpdates { updates, sent: response });
         (!keys.is_empty()).then_some(Self { keys, sent })
     }
 }
@@ -55,7 +55,7 @@ pub(super) async fn finish(shared: &GossipShared, mut sending: Sending) -> Resul
         let reason = match sending.sent.await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => error.to_string(),
-            Err(_) if shared.broadcasts.connected() => {
+            Err(_) if shared.broadcasts.is_connected() => {
                 "the membership actor restarted while sending the write".to_owned()
             }
             Err(_) => break "the membership actor has stopped".to_owned(),

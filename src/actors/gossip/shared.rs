@@ -14,6 +14,7 @@ use annulus_core::wire::compact::Outbound;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::candidates::Candidates;
 use super::catch_up::CatchUp;
 use super::confirmations::{Confirmation, Confirmations};
 use super::disk::DiskLink;
@@ -25,6 +26,7 @@ use crate::actors::diagnostics::events::{EventHub, NodeEvent};
 use crate::actors::diagnostics::lost_broadcasts::UpdateSources;
 use crate::actors::gossip::watch_hub::{NotifyConfig, WatchHub};
 use crate::actors::protocol::{BroadcastUpdates, SendCompact, SetMeta, WriteRevised};
+use crate::actors::supervision::batch::{Batch, Outbox};
 use crate::env::Env;
 
 /// State that survives restarts of the actor.
@@ -42,9 +44,9 @@ pub(crate) struct GossipShared {
     pub(crate) catch_up: CatchUp,
     pub(crate) events: EventHub,
     /// Broadcasts local changes to the members.
-    pub(crate) broadcasts: Recipient<BroadcastUpdates>,
+    pub(crate) broadcasts: Outbox<BroadcastUpdates>,
     /// Sends compact messages to the stores of other nodes.
-    pub(crate) compact_sender: Recipient<SendCompact>,
+    pub(crate) compact_sender: Outbox<SendCompact>,
     /// Changes this node's announcement. Set at startup.
     pub(crate) announce: OnceLock<Recipient<SetMeta>>,
     /// Set at startup if gossip is one of two stores.
@@ -54,6 +56,8 @@ pub(crate) struct GossipShared {
     pub(super) disk_status: Mutex<DiskStatus>,
     /// Tasks waiting for peers to confirm a write.
     pub(crate) confirmations: Confirmations,
+    /// The candidates of the latest confirmation.
+    pub(crate) candidates: Mutex<Arc<Candidates>>,
     /// Whether some members do not support the compact encoding.
     pub(crate) needs_full_encoding: Arc<AtomicBool>,
     /// The members that merge the old content of a recreated key.
@@ -79,7 +83,7 @@ impl GossipShared {
         notifying: NotifyConfig,
         codecs: Arc<Codecs>,
         events: EventHub,
-        (broadcasts, compact_sender): (Recipient<BroadcastUpdates>, Recipient<SendCompact>),
+        (broadcasts, compact_sender): (Recipient<Batch<BroadcastUpdates>>, Recipient<Batch<SendCompact>>),
     ) -> Self {
         let store = GossipStore::new(config.clone(), codecs.clone());
         Self {
@@ -91,9 +95,10 @@ impl GossipShared {
             hub: Arc::new(WatchHub::new(store.contents(), notifying)),
             store: Mutex::new(store),
             confirmations: Confirmations::new(events.env().now()),
+            candidates: Mutex::default(),
             events,
-            broadcasts,
-            compact_sender,
+            broadcasts: Outbox::new(broadcasts),
+            compact_sender: Outbox::new(compact_sender),
             announce: OnceLock::new(),
             mirror: OnceLock::new(),
             disk: OnceLock::new(),
@@ -226,7 +231,7 @@ impl GossipShared {
     /// Sends a compact message without waiting for delivery. If it is lost, either it is sent again or the next state
     /// comparison with a peer finds the missing data.
     pub(crate) fn send_compact(&self, outbound: Outbound) {
-        self.compact_sender.do_send(SendCompact(outbound));
+        self.compact_sender.send(SendCompact(outbound));
     }
 }
 

@@ -13,8 +13,9 @@ use tokio::sync::oneshot;
 use super::Gossip;
 use super::backlog::Job;
 use crate::actors::membership::shared::JoinState;
-use crate::actors::protocol::{ReviewRosters, SkipCatchUp, TransferOrder, TransferRequest};
+use crate::actors::protocol::{ReviewRosters, SaveKey, SkipCatchUp, TransferOrder, TransferRequest};
 use crate::actors::supervision::ask::{Deferred, deferred};
+use crate::actors::supervision::batch::Batch;
 use crate::actors::transport::transfer;
 
 type Answer = oneshot::Sender<Option<Envelope<Response>>>;
@@ -113,7 +114,18 @@ impl Handler<TransferOrder> for Gossip {
             #[cfg(feature = "http")]
             TransferOrder::Imported => self.transfers.imported(now, &self.shared.store()),
             TransferOrder::FetchByName(keys) => self.transfers.fetch_by_name(now, &self.shared.store(), keys),
-            TransferOrder::Save { key, id } => self.transfers.save(now, &self.shared.store(), key, id),
+        }
+        self.work(ctx);
+    }
+}
+
+impl Handler<Batch<SaveKey>> for Gossip {
+    type Result = ();
+
+    fn handle(&mut self, batch: Batch<SaveKey>, ctx: &mut Self::Context) {
+        let now = self.shared.now();
+        for SaveKey { key, id } in batch.into_items() {
+            self.transfers.save(now, &self.shared.store(), key, id);
         }
         self.work(ctx);
     }

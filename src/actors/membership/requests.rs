@@ -2,15 +2,15 @@
 
 use actix::{Context, Handler};
 use annulus_core::swim::MAX_APPLICATION_META;
-use annulus_core::swim::{ExchangeId, Input, UserBroadcast};
+use annulus_core::swim::{ExchangeId, Input};
 use annulus_core::wire::Keyring;
 
 use super::{INBOUND, Membership};
 use crate::actors::membership::keys::{KeyChangeError, LabelCheck};
 use crate::actors::membership::metadata::MetaError;
 use crate::actors::protocol::{
-    BroadcastError, BroadcastUpdates, ChangeKeys, CheckLabel, DropTransferred, GossipNow, JoinOutcome, JoinSeeds,
-    LeaveCluster, Reconnect, SendCompact, SetMeta, SetSeeds, StreamRequest,
+    ChangeKeys, CheckLabel, DropTransferred, GossipNow, JoinOutcome, JoinSeeds, LeaveCluster, Reconnect, SetMeta,
+    SetSeeds, StreamRequest,
 };
 use crate::actors::supervision::ask::{Deferred, deferred};
 
@@ -73,50 +73,6 @@ impl Handler<LeaveCluster> for Membership {
         self.leaving.push(left);
         self.input(Input::Leave, ctx);
         answer
-    }
-}
-
-impl Handler<BroadcastUpdates> for Membership {
-    type Result = ();
-
-    fn handle(&mut self, BroadcastUpdates { updates, sent }: BroadcastUpdates, ctx: &mut Context<Self>) {
-        let _ = sent.send(self.broadcast(updates, ctx));
-    }
-}
-
-impl Membership {
-    fn broadcast(&mut self, broadcasts: Vec<UserBroadcast>, ctx: &mut Context<Self>) -> Result<(), BroadcastError> {
-        let now = self.shared.env.now();
-        // Ignore Annulus-only updates if no peer can decode them: not sending those is not a failure.
-        let peers_read_own_types = self.publisher.peers_read_own_types;
-        let own =
-            broadcasts.iter().any(|broadcast| broadcast.local && (!broadcast.annulus_only || peers_read_own_types));
-        for broadcast in broadcasts {
-            self.swim.handle(now, Input::Broadcast(broadcast));
-        }
-        if own {
-            self.swim.handle(now, Input::GossipNow);
-        }
-        let before = self.handed_over;
-        self.pump(ctx);
-        if !own || self.handed_over > before {
-            return Ok(());
-        }
-        match self.publisher.others() {
-            0 => Ok(()),
-            members => Err(BroadcastError {
-                members,
-                reason: self.last_send_error.take().unwrap_or_else(|| "no capacity to send".to_owned()),
-            }),
-        }
-    }
-}
-
-impl Handler<SendCompact> for Membership {
-    type Result = ();
-
-    fn handle(&mut self, SendCompact(outbound): SendCompact, ctx: &mut Context<Self>) {
-        self.input(Input::Send(outbound), ctx);
     }
 }
 

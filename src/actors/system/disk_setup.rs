@@ -13,6 +13,7 @@ use crate::actors::disk::file::ValueFile;
 use crate::actors::disk::trace::Trace;
 use crate::actors::gossip::Gossip;
 use crate::actors::gossip::disk::DiskLink;
+use crate::actors::supervision::batch::Outbox;
 use crate::config::{Config, StoreKind, VALUES_FILE};
 use crate::env::Env;
 
@@ -25,7 +26,7 @@ pub(super) fn start_disk(spawner: &Spawner, config: &Config, env: &Env, gossip: 
         path,
         size: file.size.clone(),
         tasks: spawner.spawn("disk", DiskActor::new(env.clone(), file)).recipient(),
-        orders: gossip.clone().recipient(),
+        saves: Outbox::new(gossip.clone().recipient()),
         owner: Owner { node: config.node.id.clone(), root: config.kv.root.clone(), ..Owner::default() },
         primary: Mutex::new((!config.kv.is_multi()).then_some(primary)),
     }

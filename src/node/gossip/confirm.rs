@@ -84,7 +84,7 @@ impl Node {
             check_key()?;
         }
 
-        let tally = self.tally_of_copies(&claim, concern);
+        let tally = self.tally_of_copies(gossip, &claim, concern);
         let Ok(tally) = self.collect(gossip.clone(), claim.clone(), tally, request_copies, within).await else {
             return Err(Unconfirmed::discarded(concern));
         };
@@ -100,12 +100,16 @@ impl Node {
     }
 
     /// Returns a tally of copies in memory, in which only this node has confirmed.
-    pub(super) fn tally_of_copies(&self, claim: &Claim, concern: Concern) -> Tally {
+    pub(super) fn tally_of_copies(&self, gossip: &GossipShared, claim: &Claim, concern: Concern) -> Tally {
         let own = self.gossip_name();
-        let mut tally = self.tally(claim, concern, |members| {
-            members.retain(|member| member.reads_compact() && member.name.as_str() != own);
-            members.shuffle(&mut self.system.env.rng());
-        });
+        let candidates = self.candidates(gossip);
+        let peers =
+            candidates.all.iter().enumerate().filter(|(_, one)| one.trailer.compact && one.name.as_str() != own);
+        let mut able: Vec<_> = peers.map(|(at, _)| at).collect();
+        able.shuffle(&mut self.system.env.rng());
+        let able = candidates.interleaved(able);
+
+        let mut tally = Tally::new(claim, concern, candidates, able);
         tally.by.insert(own.to_owned(), 0);
         tally
     }

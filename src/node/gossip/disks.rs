@@ -2,22 +2,16 @@
 
 use std::time::Duration;
 
-use annulus_core::cold::ColdSort as _;
 use annulus_core::kv::confirmation::{Concern, NotOnDisks};
 use annulus_core::kv::gossip::Claim;
 use annulus_core::kv::{CasOutcome, StoreKind};
-use annulus_core::swim::{Member, Trailer};
+use annulus_core::wire::NodeName;
 use annulus_core::wire::compact::Outbound;
-use annulus_core::wire::{MemberState, NodeName};
 
 use super::tally::Tally;
 use crate::actors::gossip::shared::GossipShared;
-use crate::actors::protocol::TransferOrder;
+use crate::actors::protocol::SaveKey;
 use crate::node::Node;
-
-fn has_disk(member: &Member) -> bool {
-    Trailer::of(&member.announced).and_then(|trailer| trailer.durable).is_some_and(|disk| !disk.has_failed)
-}
 
 impl Node {
     /// Waits until the current state of `key` is on enough disks, and returns the names of those members. The state
@@ -77,18 +71,16 @@ impl Node {
         });
         let claim = claim.ok_or_else(|| NotOnDisks::NoValue(key.to_owned()))?;
 
-        // The order starts at this node and is the same for every write, so that concurrent writes share their syncs.
-        let tally = self.tally(&claim, concern, |members| {
-            members.retain(|member| has_disk(member));
-            members.cold_sort_by_key(|member| (member.state != MemberState::Alive, member.name < own));
-        });
+        let candidates = self.candidates(&gossip);
+        let able = candidates.disks.clone();
+        let tally = Tally::new(&claim, concern, candidates, able);
 
         let name = key.to_owned();
         let request = move |gossip: &GossipShared, claim: &Claim, round: Vec<NodeName>, id: u64| {
             let Some(bytes) = gossip.read(|store| store.save_request(own.clone(), claim, id)) else { return };
             for to in round {
                 match gossip.disk.get().filter(|_| to == own) {
-                    Some(link) => link.orders.do_send(TransferOrder::Save { key: Some(name.clone()), id }),
+                    Some(link) => link.saves.send(SaveKey { key: Some(name.clone()), id }),
                     None => gossip.send_compact(Outbound::ToMember { to, bytes: bytes.clone() }),
                 }
             }
@@ -100,7 +92,7 @@ impl Node {
 }
 
 fn too_few(tally: Tally) -> NotOnDisks {
-    let is_able = |name: &String| tally.able.iter().any(|able| able.as_str() == name);
+    let is_able = |name: &String| tally.able().any(|able| able.as_str() == name);
     let (silent, without_disk) = tally.silent().partition(is_able);
     NotOnDisks::too_few(tally.concern, tally.by.into_keys().collect(), silent, without_disk)
 }

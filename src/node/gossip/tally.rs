@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::cold::{ColdSort as _, CollectMap as _};
 use annulus_core::kv::confirmation::Concern;
 use annulus_core::kv::gossip::{Claim, Discarded};
-use annulus_core::swim::{Member, Trailer};
 use annulus_core::wire::NodeName;
 
+use crate::actors::gossip::candidates::Candidates;
 use crate::actors::gossip::confirmations::RETRY_INTERVAL;
 use crate::actors::gossip::shared::GossipShared;
 use crate::node::Node;
@@ -19,33 +18,46 @@ use crate::task;
 #[derive(Clone)]
 pub(super) struct Tally {
     pub(super) concern: Concern,
-    /// The zone of every live member.
-    zones: BTreeMap<String, String>,
-    /// The members that can confirm, in the order in which to ask them.
-    pub(super) able: Vec<NodeName>,
+    candidates: Arc<Candidates>,
+    /// The positions of the candidates that can confirm, in the order in which to ask them.
+    able: Vec<usize>,
     /// The members that have confirmed, each with how far its clock is ahead, in milliseconds.
     pub(super) by: BTreeMap<String, i64>,
 }
 
 impl Tally {
+    /// Returns a tally without confirmations.
+    pub(super) fn new(claim: &Claim, concern: Concern, candidates: Arc<Candidates>, mut able: Vec<usize>) -> Self {
+        // A member of an earlier release that has just joined would confirm tombstones that it has skipped.
+        if claim.has_keyless() {
+            able.retain(|at| candidates.all[*at].trailer.keyless_tombstones);
+        }
+        Self { concern, candidates, able, by: BTreeMap::new() }
+    }
+
+    /// Returns the members that can confirm, in the order in which to ask them.
+    pub(super) fn able(&self) -> impl Iterator<Item = &NodeName> {
+        self.able.iter().map(|at| &self.candidates.all[*at].name)
+    }
+
     pub(super) fn is_enough(&self) -> bool {
         self.missing() == 0
     }
 
     /// Returns the live members that have not confirmed.
     pub(super) fn silent(&self) -> impl Iterator<Item = String> {
-        self.zones.keys().filter(|node| !self.by.contains_key(*node)).cloned()
+        self.candidates.all.iter().map(|one| one.name.to_string()).filter(|node| !self.by.contains_key(node))
     }
 
     /// Returns the least number of further confirmations that can meet the concern.
     fn missing(&self) -> usize {
         match self.concern {
             Concern::Nodes(nodes) => nodes.saturating_sub(self.by.len()),
-            Concern::Majority => (self.zones.len() / 2 + 1).saturating_sub(self.by.len()),
+            Concern::Majority => (self.candidates.all.len() / 2 + 1).saturating_sub(self.by.len()),
             Concern::MajorityOfZones => {
-                let all: BTreeSet<_> = self.zones.values().collect();
-                let reached: BTreeSet<_> = self.by.keys().filter_map(|node| self.zones.get(node)).collect();
-                (all.len() / 2 + 1).saturating_sub(reached.len())
+                let reached: BTreeSet<_> =
+                    self.by.keys().filter_map(|node| Some(self.candidates.find(node)?.zone)).collect();
+                (self.candidates.zones / 2 + 1).saturating_sub(reached.len())
             }
         }
     }
@@ -53,41 +65,23 @@ impl Tally {
     /// Returns one member per missing confirmation, and moves them to the end of the list. They are asked again later,
     /// because packets can be lost.
     fn next_round(&mut self) -> Vec<NodeName> {
-        self.able.retain(|node| !self.by.contains_key(node.as_str()));
-        let round: Vec<_> = self.able.iter().take(self.missing()).cloned().collect();
+        self.able.retain(|at| !self.by.contains_key(self.candidates.all[*at].name.as_str()));
+        let round: Vec<_> = self.able().take(self.missing()).cloned().collect();
         self.able.rotate_left(round.len());
         round
     }
 }
 
 impl Node {
-    /// Returns a tally without confirmations. `select` keeps the live members that can confirm, and orders them. They
-    /// are then interleaved by zone.
-    pub(super) fn tally(&self, claim: &Claim, concern: Concern, select: impl FnOnce(&mut Vec<&Member>)) -> Tally {
-        let rings = self.rings();
-        let zone_of = |name: &str| {
-            let instance = rings.iter().find_map(|ring| ring.snapshot().instance(name).map(|one| one.zone.to_string()));
-            instance.unwrap_or_default()
-        };
+    /// Returns the members that currently count towards a concern.
+    pub(super) fn candidates(&self, gossip: &GossipShared) -> Arc<Candidates> {
+        let rings: Vec<_> = self.system.rings.iter().map(|ring| ring.shared.snapshot.load_full()).collect();
         let members = self.members();
-        let live = members.list.iter().filter(|member| member.is_live() && !member.is_observer());
-        let zones: BTreeMap<String, String> =
-            live.clone().map(|member| (member.name.to_string(), zone_of(member.name.as_str()))).collect_map();
-
-        let mut able: Vec<&Member> = live.map(|member| &**member).collect();
-        // A member of an earlier release that has just joined would confirm tombstones that it has skipped.
-        if claim.has_keyless() {
-            able.retain(|member| Trailer::of(&member.announced).is_some_and(|trailer| trailer.keyless_tombstones));
+        let mut candidates = gossip.candidates.lock();
+        if !candidates.are_of(&members.list, &rings) {
+            *candidates = Arc::new(Candidates::new(self.gossip_name(), &members.list, &rings));
         }
-        select(&mut able);
-        let mut able: Vec<_> = able.into_iter().map(|member| member.name.clone()).collect();
-
-        let mut turns = BTreeMap::<Option<&String>, usize>::new();
-        let mut next_turn =
-            |node: &NodeName| *turns.entry(zones.get(node.as_str())).and_modify(|n| *n += 1).or_default();
-        let turn_of: BTreeMap<NodeName, usize> = able.iter().map(|node| (node.clone(), next_turn(node))).collect_map();
-        able.cold_sort_by_key(|node| turn_of.get(node));
-        Tally { concern, zones, able, by: BTreeMap::new() }
+        candidates.clone()
     }
 
     /// Sends requests and counts the confirmations of a change, until there are enough, the time is up or the change is
@@ -102,9 +96,8 @@ impl Node {
     ) -> Result<Tally, Discarded> {
         let unanswered = Ok(start.clone());
         let collect = async move {
-            let mut timeout = std::pin::pin!(tokio::time::sleep(within));
-            // The first round does not wait for the timer, whose resolution is a millisecond.
-            let mut rounds = tokio::time::interval_at(tokio::time::Instant::now() + RETRY_INTERVAL, RETRY_INTERVAL);
+            let began = tokio::time::Instant::now();
+            let mut timer = std::pin::pin!(tokio::time::sleep(within.min(RETRY_INTERVAL)));
             // The count starts again whenever the node has had to repeat the change.
             loop {
                 let attempt = gossip.read(|store| store.attempt(&claim))?;
@@ -123,10 +116,14 @@ impl Node {
                         biased;
                         Some(witness) = confirmations.recv() => {
                             let ahead = witness.unix_millis.saturating_sub(gossip.now().unix_millis());
-                            tally.by.insert(witness.by.to_string(), ahead);
+                            tally.by.insert(witness.by.as_str().to_owned(), ahead);
                         }
-                        () = &mut timeout => is_late = true,
-                        _ = rounds.tick() => is_round_due = true,
+                        () = &mut timer => {
+                            let remaining = within.saturating_sub(began.elapsed());
+                            is_late = remaining.is_zero();
+                            is_round_due = true;
+                            timer.set(tokio::time::sleep(remaining.min(RETRY_INTERVAL)));
+                        }
                     }
                 }
             }

@@ -170,10 +170,10 @@ impl LargeCluster {
                 let is_own = broadcast.local;
                 swim.handle(now, Input::Broadcast(broadcast));
                 if is_own {
-                    swim.handle(now, Input::GossipNow);
+                    swim.handle(now, Input::GossipWrites(1));
                 }
             }
-            gossip::Output::Send(outbound) => swim.handle(now, Input::Send(outbound)),
+            gossip::Output::Send(outbound) => swim.handle(now, Input::Send(vec![outbound])),
             gossip::Output::Changed { key, .. } if &*key == UPDATES => self.arrivals.push(now.mono),
             _ => {}
         }

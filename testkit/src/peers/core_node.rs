@@ -216,7 +216,10 @@ impl CoreNode {
 
     /// Sends a user message to one member: in a packet if it fits, otherwise over a stream.
     pub fn send(&self, to: &str, message: impl Into<Bytes>) {
-        self.command(Command::Input(Input::Send(Outbound::ToMember { to: NodeName::from(to), bytes: message.into() })));
+        self.command(Command::Input(Input::Send(vec![Outbound::ToMember {
+            to: NodeName::from(to),
+            bytes: message.into(),
+        }])));
     }
 
     /// Broadcasts a user message.

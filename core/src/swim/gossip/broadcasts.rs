@@ -14,13 +14,16 @@
 //! `getBroadcasts`) gives them only the leftover space, which may be none in a large cluster
 //! (hashicorp/memberlist#299).
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::beat_queue::BeatQueue;
 use super::key_broadcast::KeyBroadcast;
-use super::transmit_queue::{Broadcast, TransmitQueue};
+use super::transmit_queue::{Broadcast, Oversized, TransmitQueue};
+use crate::swim::members::member::Member;
+use crate::swim::members::table::MemberTable;
 use crate::swim::stats::QueuedUpdates;
 use crate::wire::COMPOUND_PART;
 use crate::wire::compact::BEAT_LEN;
@@ -37,6 +40,9 @@ pub const MAX_USER_QUEUE_BYTES: usize = 64 << 20;
 /// Minimum number of transmissions of a user broadcast. It then misses a given member with probability `e⁻¹²`.
 /// memberlist sends it 4 to 8 times in clusters of under a hundred members.
 pub(crate) const MIN_TRANSMITS: u32 = 12;
+
+/// Maximum oversized broadcasts streamed per member and round. Each needs a connection.
+const MAX_STREAMS_PER_TARGET: usize = 2;
 
 /// Returns how many times each node transmits a broadcast.
 ///
@@ -91,6 +97,34 @@ pub(crate) struct Audience {
     pub(crate) others: bool,
     /// Whether any live peer supports Annulus-only value types.
     pub(crate) own_types: bool,
+}
+
+/// The oversized broadcasts that a round streams. Each variant includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Streamed {
+    Local,
+    Relayed,
+    /// Heartbeats in the full encoding. With a few hundred tokens, they are too long for a UDP packet.
+    Heartbeats,
+}
+
+/// The streams of one round.
+pub(crate) struct StreamRound<'a> {
+    pub(crate) up_to: Streamed,
+    /// The length of the longest message that fits in a packet.
+    pub(crate) fits: usize,
+    pub(crate) limit: u32,
+    pub(crate) targets: &'a [Arc<Member>],
+    pub(crate) members: &'a MemberTable,
+    pub(crate) local: &'a NodeName,
+}
+
+/// The user broadcasts of a packet that all targets of a round share.
+#[derive(Debug, Default)]
+pub(crate) struct SharedParts {
+    /// For the members that support Annulus-only value types.
+    pub(crate) for_annulus: Vec<Bytes>,
+    pub(crate) for_others: Vec<Bytes>,
 }
 
 /// The queues of local and relayed user broadcasts.
@@ -180,6 +214,17 @@ impl Broadcasts {
         if also_to_all {
             self.to_all.local.drop_where(|(key, _)| is_selected(key));
         }
+    }
+
+    /// Returns whether a local broadcast has never been sent.
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.to_all.local.has_unsent() || self.to_annulus.local.has_unsent()
+    }
+
+    /// Drops the local broadcasts that were sent at least `times` times.
+    pub(crate) fn drop_own_sent(&mut self, times: u32) {
+        self.to_all.local.drop_sent(times);
+        self.to_annulus.local.drop_sent(times);
     }
 
     /// Returns the number and size of the queued user broadcasts.
@@ -311,12 +356,6 @@ impl Broadcasts {
         self.full_beats.fetch(budget, COMPOUND_PART, limit)
     }
 
-    /// Returns up to `count` fully encoded heartbeats that are longer than `size`. A heartbeat with a few hundred
-    /// tokens is too long for a UDP packet.
-    pub(crate) fn fetch_oversized_full_beats(&mut self, size: usize, count: usize, limit: u32) -> Vec<Bytes> {
-        self.full_beats.fetch_longer_than(size, count, limit)
-    }
-
     /// Fills `budget` bytes with user broadcasts.
     pub(crate) fn fetch_user(&mut self, budget: usize, limit: u32, own_types: bool) -> Vec<Bytes> {
         let mut parts = Vec::new();
@@ -326,11 +365,52 @@ impl Broadcasts {
         parts
     }
 
-    /// Returns up to `count` user broadcasts that are longer than `size` and so do not fit in a packet.
-    pub(crate) fn fetch_oversized(&mut self, size: usize, count: usize, limit: u32, own_types: bool) -> Vec<Bytes> {
+    /// Fills `budget` bytes with user broadcasts for all `targets` at once. Unsent local broadcasts go first.
+    pub(crate) fn fetch_shared(&mut self, budget: usize, limit: u32, targets: &[Arc<Member>]) -> SharedParts {
+        let annulus = targets.iter().filter(|target| target.reads_own_types()).count();
+        let annulus_first = self.to_annulus.local.has_unsent() && !self.to_all.local.has_unsent();
+        let mut queues = [
+            (targets.len(), &mut self.to_all.local),
+            (annulus, &mut self.to_annulus.local),
+            (targets.len(), &mut self.to_all.relayed),
+            (annulus, &mut self.to_annulus.relayed),
+        ];
+        if annulus_first {
+            queues.swap(0, 1);
+        }
+
+        let mut parts = SharedParts::default();
+        for (recipients, queue) in queues.into_iter().filter(|(recipients, _)| *recipients > 0) {
+            let left = budget.saturating_sub(size(&parts.for_annulus));
+            let messages = queue.fetch_for(recipients, left, COMPOUND_PART, limit);
+            if recipients > annulus {
+                parts.for_others.extend_from_slice(&messages);
+            }
+            parts.for_annulus.extend(messages);
+        }
+        parts
+    }
+
+    /// Returns the user broadcasts that a round streams. Each goes to a member at most once.
+    pub(crate) fn fetch_oversized(&mut self, round: &StreamRound<'_>) -> Vec<Oversized> {
         let mut messages = Vec::new();
-        for queue in self.updates(own_types) {
-            messages.extend(queue.fetch_longer_than(size, count - messages.len(), limit));
+        let mut fetch = |queue: &mut TransmitQueue<KeyBroadcast>, reads: fn(&Member) -> bool| {
+            let targets = round.targets.iter().filter(|target| reads(target)).filter_map(|target| target.socket_addr());
+            let is_everyone = |recipients: &[SocketAddr]| {
+                let peers = round.members.iter().filter(|one| one.is_live() && one.name != *round.local && reads(one));
+                peers.filter_map(|peer| peer.socket_addr()).all(|peer| recipients.contains(&peer))
+            };
+            let count = MAX_STREAMS_PER_TARGET - messages.len();
+            messages.extend(queue.fetch_longer_than(round.fits, count, round.limit, targets, is_everyone));
+        };
+        fetch(&mut self.to_all.local, |_| true);
+        fetch(&mut self.to_annulus.local, Member::reads_own_types);
+        if round.up_to >= Streamed::Relayed {
+            fetch(&mut self.to_all.relayed, |_| true);
+            fetch(&mut self.to_annulus.relayed, Member::reads_own_types);
+        }
+        if round.up_to >= Streamed::Heartbeats {
+            fetch(&mut self.full_beats, |member| !member.reads_compact());
         }
         messages
     }

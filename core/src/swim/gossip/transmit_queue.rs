@@ -7,7 +7,9 @@
 //! its name alone.
 
 use std::cmp::Reverse;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 
@@ -70,6 +72,15 @@ struct Slot<T> {
     /// The number of this broadcast's parts that have not been superseded. The broadcast is dropped when this reaches
     /// zero.
     latest: usize,
+    /// The members to which the broadcast was streamed.
+    streamed_to: Vec<SocketAddr>,
+}
+
+/// A broadcast that is too long for a packet, and the members to stream it to.
+#[derive(Debug)]
+pub(crate) struct Oversized {
+    pub(crate) message: Bytes,
+    pub(crate) to: Vec<SocketAddr>,
 }
 
 /// A transmit-limited queue.
@@ -86,6 +97,8 @@ pub(crate) struct TransmitQueue<T: Broadcast> {
     /// The superseded parts of the queued broadcasts, each with the ID of its broadcast.
     superseded: BTreeSet<(T::Part, u64)>,
     next_id: u64,
+    /// The length of the longest message since the queue was last empty.
+    longest: usize,
     /// Sum of the lengths of all messages, in bytes.
     pub(crate) waiting: usize,
     /// Approximate memory use, in bytes.
@@ -100,6 +113,7 @@ impl<T: Broadcast> TransmitQueue<T> {
             newest: BTreeMap::new(),
             superseded: BTreeSet::new(),
             next_id: 0,
+            longest: 0,
             waiting: 0,
             memory: 0,
         }
@@ -114,6 +128,11 @@ impl<T: Broadcast> TransmitQueue<T> {
         self.newest.contains_key(part)
     }
 
+    /// Returns whether a queued broadcast has never been sent.
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.order.first().is_some_and(|rank| rank.transmits == 0)
+    }
+
     pub(crate) fn push(&mut self, item: T) {
         let id = self.next_id;
         self.next_id += 1;
@@ -122,8 +141,14 @@ impl<T: Broadcast> TransmitQueue<T> {
         }
         let mut latest = 0;
         for part in item.parts() {
-            if self.newest.get(part) == Some(&id) {
-                continue;
+            match self.newest.entry(part.clone()) {
+                Entry::Vacant(vacant) => {
+                    vacant.insert(id);
+                    latest += 1;
+                    continue;
+                }
+                Entry::Occupied(newest) if *newest.get() == id => continue,
+                Entry::Occupied(_) => {}
             }
             if self.replace(part, &item) {
                 self.newest.insert(part.clone(), id);
@@ -133,10 +158,11 @@ impl<T: Broadcast> TransmitQueue<T> {
             }
         }
         let rank = Rank::new(0, item.message().len(), id);
+        self.longest = self.longest.max(rank.len());
         self.waiting += item.message().len();
         self.memory += item.memory();
         self.order.insert(rank);
-        self.slots.insert(id, Slot { rank, item, latest });
+        self.slots.insert(id, Slot { rank, item, latest, streamed_to: Vec::new() });
     }
 
     /// Marks `part` as superseded by `item` in the queued broadcast that holds it. Returns `false` and changes nothing
@@ -197,6 +223,13 @@ impl<T: Broadcast> TransmitQueue<T> {
         }
     }
 
+    /// Drops the broadcasts that were sent at least `times` times.
+    pub(crate) fn drop_sent(&mut self, times: u32) {
+        while self.order.last().is_some_and(|last| last.transmits >= times) {
+            self.drop_last();
+        }
+    }
+
     /// Drops the largest broadcast. Ties go to the most transmitted one.
     pub(crate) fn drop_largest(&mut self) {
         // A tier holds the broadcasts with the same transmit count, largest first.
@@ -218,28 +251,59 @@ impl<T: Broadcast> TransmitQueue<T> {
     /// Returns messages that together fit into `budget` bytes, and counts a transmission for each. Each message takes
     /// up its length plus `overhead`.
     pub(crate) fn fetch(&mut self, budget: usize, overhead: usize, limit: u32) -> Vec<Bytes> {
+        self.fetch_for(1, budget, overhead, limit)
+    }
+
+    /// Like [`Self::fetch`], for a packet that goes to several recipients. Counts a transmission for each recipient.
+    pub(crate) fn fetch_for(&mut self, recipients: usize, budget: usize, overhead: usize, limit: u32) -> Vec<Bytes> {
         let mut left = budget;
         let mut taken = Vec::new();
         let mut tier = 0;
         while let Some(room) = left.checked_sub(overhead) {
-            match self.next_in_tier(tier, room) {
+            match self.order.range(Rank::new(tier, room, u64::MAX)..).next().copied() {
+                // Nothing fits in the earlier tiers.
+                Some(rank) if rank.len() > room => tier = rank.transmits,
                 Some(rank) if self.is_outdated(rank) => self.rebuild(rank),
                 Some(rank) => {
                     self.order.remove(&rank);
                     left = room - rank.len();
                     taken.push(rank);
                 }
-                None => match self.next_tier(tier) {
-                    Some(next) => tier = next,
-                    None => break,
-                },
+                None => break,
             }
         }
-        self.requeue_sent(taken, limit)
+        taken.into_iter().filter_map(|rank| self.requeue_sent(rank, recipients, limit)).collect()
     }
 
-    /// Takes up to `count` messages that are longer than `size`, and counts a transmission for each.
-    pub(crate) fn fetch_longer_than(&mut self, size: usize, count: usize, limit: u32) -> Vec<Bytes> {
+    /// Takes up to `count` messages that are longer than `size`, each for the `targets` that have not had it yet. A
+    /// message is dropped at the `limit`, or once `is_everyone` holds for its recipients.
+    pub(crate) fn fetch_longer_than(
+        &mut self,
+        size: usize,
+        count: usize,
+        limit: u32,
+        targets: impl Iterator<Item = SocketAddr> + Clone,
+        is_everyone: impl Fn(&[SocketAddr]) -> bool,
+    ) -> Vec<Oversized> {
+        let mut messages = Vec::new();
+        if self.longest <= size || targets.clone().next().is_none() {
+            return messages;
+        }
+        for rank in self.take_longer_than(size, count) {
+            let Some(slot) = self.slots.get_mut(&rank.id()) else { continue };
+            let new = targets.clone().filter(|target| !slot.streamed_to.contains(target));
+            let to: Vec<_> = new.take(limit.saturating_sub(rank.transmits) as usize).collect();
+            slot.streamed_to.extend(&to);
+
+            let limit = if is_everyone(&slot.streamed_to) { 0 } else { limit };
+            // A round without a new recipient counts too, because zone-aware routing never picks some members.
+            let message = self.requeue_sent(rank, to.len().max(1), limit).filter(|_| !to.is_empty());
+            messages.extend(message.map(|message| Oversized { message, to }));
+        }
+        messages
+    }
+
+    fn take_longer_than(&mut self, size: usize, count: usize) -> Vec<Rank> {
         let mut taken = Vec::new();
         let mut tier = 0;
         while taken.len() < count {
@@ -255,7 +319,7 @@ impl<T: Broadcast> TransmitQueue<T> {
                 },
             }
         }
-        self.requeue_sent(taken, limit)
+        taken
     }
 
     fn is_outdated(&self, rank: Rank) -> bool {
@@ -271,6 +335,7 @@ impl<T: Broadcast> TransmitQueue<T> {
 
         let has_content = slot.item.rebuild();
         slot.rank = Rank::new(rank.transmits, slot.item.message().len(), rank.id());
+        self.longest = self.longest.max(slot.rank.len());
         self.order.insert(slot.rank);
         self.waiting += slot.item.message().len();
         self.memory += slot.item.memory();
@@ -291,25 +356,26 @@ impl<T: Broadcast> TransmitQueue<T> {
         self.order.range(from..).next().map(|rank| rank.transmits)
     }
 
-    /// Requeues the selected broadcasts that are still below `limit`, and returns all their messages. This runs after
-    /// the selection, so that no message is selected twice.
-    fn requeue_sent(&mut self, taken: Vec<Rank>, limit: u32) -> Vec<Bytes> {
-        let mut messages = Vec::with_capacity(taken.len());
-        for rank in taken {
-            let Some(slot) = self.slots.get_mut(&rank.id()) else { continue };
-            messages.push(slot.item.message().clone());
-            if rank.transmits + 1 < limit {
-                slot.rank = Rank { transmits: rank.transmits + 1, ..rank };
-                self.order.insert(slot.rank);
-            } else {
-                self.drop(rank.id());
-            }
+    /// Counts transmissions of a selected broadcast, requeues it if it is still below `limit`, and returns its message.
+    /// This runs after the selection, so that no message is selected twice.
+    fn requeue_sent(&mut self, rank: Rank, times: usize, limit: u32) -> Option<Bytes> {
+        let slot = self.slots.get_mut(&rank.id())?;
+        let message = slot.item.message().clone();
+        let transmits = rank.transmits.saturating_add(u32::try_from(times).unwrap_or(u32::MAX));
+        if transmits < limit {
+            slot.rank = Rank { transmits, ..rank };
+            self.order.insert(slot.rank);
+        } else {
+            self.drop(rank.id());
         }
-        messages
+        Some(message)
     }
 
     fn drop(&mut self, id: u64) {
         let Some(slot) = self.slots.remove(&id) else { return };
+        if self.slots.is_empty() {
+            self.longest = 0;
+        }
         self.order.remove(&slot.rank);
         self.waiting -= slot.item.message().len();
         self.memory -= slot.item.memory();

@@ -6,7 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::place::Place;
-use super::trailer::{Trailer, application};
+use super::trailer::{COMPACT, OBSERVER, OWN_TYPES, application, has_entry};
 use crate::wire::message::{Alive, MemberState, NodeName, PushNode, Vsn, WireIp};
 
 /// A member of the cluster as this node sees it.
@@ -50,20 +50,20 @@ impl Member {
     /// comparisons.
     #[must_use]
     pub fn reads_compact(&self) -> bool {
-        Trailer::of(&self.announced).is_some_and(|trailer| trailer.compact)
+        has_entry(&self.announced, &[COMPACT])
     }
 
     /// Returns whether the member supports value types that exist only in Annulus.
     #[must_use]
     pub fn reads_own_types(&self) -> bool {
-        Trailer::of(&self.announced).is_some_and(|trailer| trailer.own_types)
+        has_entry(&self.announced, &[OWN_TYPES, OBSERVER])
     }
 
     /// Returns whether the member is an observer (`node.observer`). An observer relays gossip, but writes to no store
     /// and takes no part in migrations.
     #[must_use]
     pub fn is_observer(&self) -> bool {
-        Trailer::of(&self.announced).is_some_and(|trailer| trailer.observer)
+        has_entry(&self.announced, &[OBSERVER])
     }
 
     /// Returns the member's zone and role, or `None` if it does not use zone-aware routing.

@@ -29,10 +29,10 @@ const FOOTER_LEN: usize = 1 + MAGIC.len();
 const API: u8 = 2;
 
 /// The entry type for support of the [compact encoding](crate::wire::compact). It has no value.
-const COMPACT: u8 = 3;
+pub(super) const COMPACT: u8 = 3;
 
 /// The entry type for support of Annulus-only value types. It has no value.
-const OWN_TYPES: u8 = 4;
+pub(super) const OWN_TYPES: u8 = 4;
 
 /// The entry type for the length of the prefix before the application's metadata.
 const PREFIX_LEN: u8 = 5;
@@ -44,7 +44,7 @@ const MIGRATION_RULES: u8 = 1;
 
 /// The entry type for an observer. It has no value, and replaces [`OWN_TYPES`]: versions that do not know observers
 /// would wait forever for a member with that entry to acknowledge the steps of a guided migration.
-const OBSERVER: u8 = 7;
+pub(super) const OBSERVER: u8 = 7;
 
 /// The entry type for the settings of the node's rings.
 const RING_SETTINGS: u8 = 8;
@@ -201,6 +201,12 @@ impl Trailer {
         meta.put_slice(&MAGIC);
         meta.freeze()
     }
+}
+
+/// Returns whether the metadata has a trailer with an entry of one of these types. Unlike [`Trailer::of`], it copies
+/// nothing.
+pub(super) fn has_entry(meta: &[u8], types: &[u8]) -> bool {
+    begin(meta).is_some_and(|begin| entries(meta, begin).any(|(number, _)| types.contains(&number)))
 }
 
 /// Returns the application's part of the announced metadata.

@@ -8,8 +8,9 @@ use bytes::Bytes;
 
 use super::fixture;
 use crate::clock::Now;
-use crate::swim::gossip::broadcasts::{Audience, Broadcasts};
-use crate::swim::gossip::{gossip, gossip_now};
+use crate::swim::gossip::broadcasts::{Audience, Broadcasts, StreamRound, Streamed};
+use crate::swim::gossip::gossip;
+use crate::swim::gossip::writes::gossip_writes;
 use crate::swim::{MAX_USER_QUEUE, UserBroadcast, push_pull_interval, retransmit_limit};
 use crate::wire::COMPOUND_PART;
 use crate::wire::compact::Beat;
@@ -18,7 +19,7 @@ use crate::wire::message::{Removal, Removed};
 /// An audience of non-Annulus members only.
 const ALL: Audience = Audience { compact: false, others: true, own_types: false };
 
-fn user(key: &str, content: &[&str], version: u64, len: usize) -> UserBroadcast {
+pub(super) fn user(key: &str, content: &[&str], version: u64, len: usize) -> UserBroadcast {
     let content = content.iter().map(|part| (*part).to_owned()).collect();
     let payload = Bytes::from(vec![b'u'; len]);
     UserBroadcast {
@@ -187,15 +188,30 @@ fn local_broadcasts_are_sent_before_relayed_ones() {
     assert_eq!(broadcasts.fetch(400, [4; 2], false)[0].len(), 201, "the payload and its type byte");
 }
 
+/// Returns the lengths of the broadcasts above 500 bytes that a round streams to one of four peers, with a limit of two
+/// transmissions.
+fn streamed(broadcasts: &mut Broadcasts, to: &str, own_types: bool) -> Vec<usize> {
+    let shared = fixture::with_annulus(Now::read(), 5, if own_types { 5 } else { 0 });
+    let round = StreamRound {
+        up_to: Streamed::Relayed,
+        fits: 500,
+        limit: 2,
+        targets: &[shared.members.get(&to.into()).unwrap().clone()],
+        members: &shared.members,
+        local: &shared.local.name,
+    };
+    broadcasts.fetch_oversized(&round).iter().map(|oversized| oversized.message.len()).collect()
+}
+
 #[test]
 fn oversized_broadcast_is_fetched_separately_and_blocks_nothing() {
     let mut broadcasts = Broadcasts::new();
     broadcasts.push_user_without_compact(user("large", &["a"], 1, 5000));
     broadcasts.push_user_without_compact(user("small", &["a"], 1, 50));
     assert_eq!(broadcasts.fetch(1400, [9; 2], false).len(), 1);
-    assert_eq!(broadcasts.fetch_oversized(1400, 4, 2, false).iter().map(Bytes::len).collect::<Vec<_>>(), [5001]);
-    assert_eq!(broadcasts.fetch_oversized(1400, 4, 2, false).len(), 1);
-    assert_eq!(broadcasts.fetch_oversized(1400, 4, 2, false).len(), 0, "the retransmit limit is reached");
+    assert_eq!(streamed(&mut broadcasts, "n2", false), [5001]);
+    assert_eq!(streamed(&mut broadcasts, "n3", false).len(), 1);
+    assert_eq!(streamed(&mut broadcasts, "n4", false).len(), 0, "the retransmit limit is reached");
     assert_eq!(broadcasts.len(), 1);
 }
 
@@ -227,9 +243,9 @@ fn annulus_only_broadcasts_go_only_to_annulus_peers() {
     broadcasts.push_user(UserBroadcast { key: "ring".into(), ..user("", &["b"], 1, 5) }, own_types);
     assert_eq!((broadcasts.len(), broadcasts.own_len()), (2, 2), "a newer one replaces an older one");
     assert_eq!(lens(broadcasts.fetch(2000, [9; 2], false)), [6]);
-    assert!(broadcasts.fetch_oversized(500, 5, 9, false).is_empty());
+    assert!(streamed(&mut broadcasts, "n2", false).is_empty());
     assert_eq!(lens(broadcasts.fetch(2000, [9; 2], true)), [6, 901]);
-    assert_eq!(lens(broadcasts.fetch_oversized(500, 5, 9, true)), [901]);
+    assert_eq!(streamed(&mut broadcasts, "n2", true), [901]);
 
     broadcasts.clear_without_recipients(others);
     assert_eq!(broadcasts.len(), 1, "dropped when the last Annulus peer is gone");
@@ -262,7 +278,7 @@ fn immediate_gossip_sends_a_local_heartbeat_to_one_member_and_other_updates_to_t
         let mut shared = fixture::shared(now, 20);
         fixture::outputs(&mut shared);
         written.into_iter().for_each(|broadcast| shared.broadcast_user(broadcast));
-        gossip_now(now.mono, &mut shared);
+        gossip_writes(now.mono, 1, &mut shared);
         assert_eq!(fixture::outputs(&mut shared).len(), members);
     }
 }

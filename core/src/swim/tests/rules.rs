@@ -401,13 +401,19 @@ fn a_message_to_one_member_goes_by_packet_or_by_stream() {
     let mut one = One::new();
     one.alive(2, 1);
     for (len, by_packet) in [(1_000, true), (5_000, false)] {
-        one.swim.handle(one.now, Input::Send(Outbound::ToMember { to: "n".into(), bytes: Bytes::from(vec![0; len]) }));
+        one.swim.handle(
+            one.now,
+            Input::Send(vec![Outbound::ToMember { to: "n".into(), bytes: Bytes::from(vec![0; len]) }]),
+        );
         let outputs = one.outputs();
         assert_eq!(outputs.len(), 1);
         assert_eq!(matches!(outputs[0], Output::SendPacket { .. }), by_packet);
         assert_eq!(matches!(outputs[0], Output::OpenStream { expect_reply: false, .. }), !by_packet);
     }
-    one.swim.handle(one.now, Input::Send(Outbound::ToMember { to: "nobody".into(), bytes: Bytes::from_static(b"x") }));
+    one.swim.handle(
+        one.now,
+        Input::Send(vec![Outbound::ToMember { to: "nobody".into(), bytes: Bytes::from_static(b"x") }]),
+    );
     assert!(one.outputs().is_empty());
 }
 
