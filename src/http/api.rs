@@ -50,7 +50,7 @@ const CROWDED_PROBLEM_DURATION: Duration = Duration::from_secs(60);
 /// identifies the client.
 #[derive(Clone)]
 pub struct Api {
-    pub(super) shared: ApiShared,
+    pub(super) shared: Arc<ApiShared>,
     /// The path prefix under which the API is mounted.
     prefix: Arc<str>,
 }
@@ -73,7 +73,7 @@ impl Api {
     pub fn with_admin(node: Node, admin: Admin) -> Self {
         admin.spawn_token_reloader(&node);
         let shared = ApiShared { node, admin, streams: Streams::default(), fleet: FleetCache::default() };
-        Self { shared, prefix: Arc::default() }
+        Self { shared: Arc::new(shared), prefix: Arc::default() }
     }
 
     /// Mounts the API under a prefix such as `/annulus`, for servers that do not strip the prefix themselves.
@@ -108,18 +108,18 @@ impl Api {
         B::Error: Into<Box<dyn Error + Send + Sync>>,
     {
         let (head, body) = request.into_parts();
+        let head = Arc::new(head);
         let path = match head.uri.path().strip_prefix(&*self.prefix) {
             Some("") if wants_page(&head.headers) => return pages::redirect_to_directory(&self.prefix),
             Some("") => "/",
             Some(path) if path.starts_with('/') => path,
             _ => "",
         };
-        let path = path.to_owned();
-        let answered = self.dispatch(&head, &path, body).await;
-        answered.unwrap_or_else(|error| pages::failure(&head, &path, &error).unwrap_or_else(|| error.into()))
+        let answered = self.dispatch(&head, path, body).await;
+        answered.unwrap_or_else(|error| pages::failure(&head, path, &error).unwrap_or_else(|| error.into()))
     }
 
-    async fn dispatch<B>(&self, head: &Parts, path: &str, body: B) -> Result<Response, ApiError>
+    async fn dispatch<B>(&self, head: &Arc<Parts>, path: &str, body: B) -> Result<Response, ApiError>
     where
         B: hyper::body::Body,
         B::Error: Into<Box<dyn Error + Send + Sync>>,

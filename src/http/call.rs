@@ -1,6 +1,7 @@
 //! The input of a handler: the node, path parameters, query and body.
 
 use std::str::FromStr;
+use std::sync::{Arc, OnceLock};
 
 use ::http::HeaderMap;
 use ::http::header::ACCEPT;
@@ -8,53 +9,71 @@ use ::http::request::Parts;
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::auth::admin::Admin;
 use super::auth::caller::OverTls;
 use super::auth::session::Visitor;
 use super::error::ApiError;
-use super::sse::Streams;
-use super::state::{ApiShared, FleetCache};
+use super::state::ApiShared;
 use crate::node::Node;
 
 /// An authorised request.
 pub(super) struct Call {
-    node: Node,
-    pub(super) streams: Streams,
+    pub(super) shared: Arc<ApiShared>,
+    head: Arc<Parts>,
+    /// The number of slashes in the path, below the API's mount point.
+    depth: usize,
     /// Path parameters, named as in the route table.
-    names: Vec<(String, String)>,
+    names: Vec<(&'static str, String)>,
     /// Query parameters, in request order.
     query: Vec<(String, String)>,
-    pub(super) headers: HeaderMap,
     /// The request body. Empty for `GET` and `HEAD`.
     pub(super) body: Bytes,
-    /// The relative path to the root, for links, such as `./` or `../`.
-    pub(super) root: String,
-    pub(super) visitor: Visitor,
-    pub(super) admin: Admin,
-    pub(super) fleet: FleetCache,
-    pub(super) over_tls: bool,
+    root: OnceLock<String>,
+    visitor: OnceLock<Visitor>,
 }
 
 impl Call {
     /// Creates the input for a handler. `path` is relative to the API's mount point.
     pub(super) fn new(
-        shared: ApiShared,
-        head: Parts,
+        shared: Arc<ApiShared>,
+        head: Arc<Parts>,
         path: &str,
-        names: Vec<(String, String)>,
+        names: Vec<(&'static str, String)>,
         body: Bytes,
     ) -> Result<Self, ApiError> {
-        let query = parse_query(head.uri.query().unwrap_or_default())?;
-        let ApiShared { node, admin, streams, fleet } = shared;
-        let visitor = admin.visitor(&head, node.env().now());
-        let root = relative_root(path);
-        let over_tls = head.extensions.get::<OverTls>().is_some();
-        Ok(Self { node, streams, names, query, headers: head.headers, body, root, visitor, admin, fleet, over_tls })
+        let query = head.uri.query().map(parse_query).transpose()?.unwrap_or_default();
+        Ok(Self {
+            shared,
+            head,
+            depth: depth(path),
+            names,
+            query,
+            body,
+            root: OnceLock::new(),
+            visitor: OnceLock::new(),
+        })
+    }
+
+    pub(super) fn headers(&self) -> &HeaderMap {
+        &self.head.headers
+    }
+
+    /// Returns the relative path to the root, for links, such as `./` or `../`.
+    pub(super) fn root(&self) -> &str {
+        self.root.get_or_init(|| root_from(self.depth))
+    }
+
+    /// Returns the client's permissions.
+    pub(super) fn visitor(&self) -> &Visitor {
+        self.visitor.get_or_init(|| self.shared.admin.visitor(&self.head, self.node().env().now()))
+    }
+
+    pub(super) fn over_tls(&self) -> bool {
+        self.head.extensions.get::<OverTls>().is_some()
     }
 
     /// Returns `true` if the client wants HTML instead of JSON.
     pub(super) fn wants_page(&self) -> bool {
-        wants_page(&self.headers)
+        wants_page(self.headers())
     }
 
     /// Parses the body as a form.
@@ -63,7 +82,7 @@ impl Call {
     }
 
     pub(super) fn node(&self) -> &Node {
-        &self.node
+        &self.shared.node
     }
 
     /// Returns a path parameter.
@@ -136,14 +155,22 @@ pub(super) fn wants_page(headers: &HeaderMap) -> bool {
 
 /// Returns the relative path from `path` to the root.
 pub(super) fn relative_root(path: &str) -> String {
-    match path.matches('/').count() {
+    root_from(depth(path))
+}
+
+fn depth(path: &str) -> usize {
+    path.bytes().filter(|byte| *byte == b'/').count()
+}
+
+fn root_from(depth: usize) -> String {
+    match depth {
         0 | 1 => "./".to_owned(),
         depth => "../".repeat(depth - 1),
     }
 }
 
-fn value<'a>(pairs: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    pairs.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+fn value<'a>(pairs: &'a [(impl AsRef<str>, String)], name: &str) -> Option<&'a str> {
+    pairs.iter().find(|(known, _)| known.as_ref() == name).map(|(_, value)| value.as_str())
 }
 
 fn parse_query(query: &str) -> Result<Vec<(String, String)>, ApiError> {
@@ -170,6 +197,9 @@ const COMPONENT_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.')
 
 /// Decodes percent-encoding. Malformed escapes are rejected, because passing them on would address the wrong name.
 pub(super) fn decode(text: &str) -> Result<String, ApiError> {
+    if !text.contains('%') {
+        return Ok(text.to_owned());
+    }
     let is_escape = |rest: &str| {
         let digits = rest.as_bytes().first_chunk::<2>();
         digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))

@@ -204,24 +204,23 @@ static ROUTER: LazyLock<matchit::Router<&'static Route>> = LazyLock::new(|| {
 });
 
 /// A matched route.
-pub(super) struct RouteMatch {
+pub(super) struct RouteMatch<'a> {
     pub(super) route: &'static Route,
     /// Path parameters, still percent-encoded.
-    names: Vec<(String, String)>,
+    names: matchit::Params<'static, 'a>,
 }
 
-impl RouteMatch {
+impl<'a> RouteMatch<'a> {
     /// Matches a percent-encoded path. An encoded slash is part of a parameter, not a separator. A trailing slash is
     /// ignored, unless it ends a parameter that may contain slashes.
-    pub(super) fn at(path: &str) -> Option<Self> {
+    pub(super) fn at(path: &'a str) -> Option<Self> {
         let found = ROUTER.at(path).or_else(|_| ROUTER.at(without_trailing_slash(path))).ok()?;
-        let names = found.params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        Some(Self { route: found.value, names })
+        Some(Self { route: found.value, names: found.params })
     }
 
     /// Returns the decoded path parameters.
-    pub(super) fn names(self) -> Result<Vec<(String, String)>, ApiError> {
-        self.names.into_iter().map(|(name, value)| Ok((name, decode(&value)?))).collect()
+    pub(super) fn names(self) -> Result<Vec<(&'static str, String)>, ApiError> {
+        self.names.iter().map(|(name, value)| Ok((name, decode(value)?))).collect()
     }
 }
 

@@ -12,8 +12,7 @@ use super::sse::Streams;
 use super::types::Fleet;
 use crate::node::Node;
 
-/// The API's state. Clones share it.
-#[derive(Clone)]
+/// The API's state.
 pub(super) struct ApiShared {
     pub(super) node: Node,
     pub(super) admin: Admin,

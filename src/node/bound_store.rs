@@ -56,6 +56,16 @@ impl Node {
         });
         Self { system, commands, store, writer }
     }
+
+    /// Runs a compare-and-swap whose callback never blocks. If gossip is the only store, this avoids the change to the
+    /// node's thread, so the caller must be on a tokio runtime.
+    #[cfg(feature = "http")]
+    pub(crate) fn cas_nonblocking(&self, key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
+        let writer = self.system.gossip.as_ref().and_then(|gossip| gossip.writer.as_ref());
+        let is_gossip_only = self.system.config.kv.store_name() == StoreKind::Memberlist;
+        let is_direct = is_gossip_only && writer.is_some_and(|writer| writer.is_free(key));
+        if is_direct { self.system.store.cas(key, f) } else { self.store.cas(key, f) }
+    }
 }
 
 impl NodeBoundStore {

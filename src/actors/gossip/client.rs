@@ -86,6 +86,14 @@ impl GossipClient {
         must_wait
     }
 
+    /// Returns `true` if a write of `key` would wait neither for the node nor for another writer.
+    pub(crate) fn is_free(&self, key: &str) -> bool {
+        self.up_to_date.load(Ordering::Relaxed)
+            && self.actor.connected()
+            && self.shared.catch_up.has(Keys::One(key))
+            && !self.writers.is_busy(key)
+    }
+
     /// Waits until the node has caught up on these keys.
     async fn caught_up(&self, keys: Keys<'_>) -> Result<(), StoreError> {
         // The rare wait is boxed, so that it does not enlarge the future of every operation.
@@ -267,11 +275,8 @@ impl Store for GossipClient {
     }
 
     fn at_hand(&self, key: &str) -> Option<Value> {
-        let is_ready = self.up_to_date.load(Ordering::Relaxed)
-            && self.actor.connected()
-            && self.shared.catch_up.has(Keys::One(key));
         // Return `None` while another writer is active on this key, because the value is about to change.
-        (is_ready && !self.writers.is_busy(key)).then(|| self.shared.contents.current(key).0)?
+        self.is_free(key).then(|| self.shared.contents.current(key).0)?
     }
 
     fn join(&self, key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {

@@ -47,7 +47,7 @@ const MAX_QUEUED_STATE_BYTES: usize = 3 * annulus_core::wire::stream::MAX_USER_S
 pub(crate) struct GossipStack {
     pub(super) client: SharedStore,
     /// The same client with its own methods, unless the node is an observer.
-    pub(super) writer: Option<Arc<GossipClient>>,
+    pub(crate) writer: Option<Arc<GossipClient>>,
     pub(crate) actor: Addr<Gossip>,
     pub(crate) membership: Addr<Membership>,
     pub(crate) transport: Arc<TransportShared>,

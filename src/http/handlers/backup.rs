@@ -26,7 +26,7 @@ pub(crate) async fn export(call: Call) -> Result<Response, ApiError> {
         call.node().export_saved(&prefix);
         return Ok(json(&serde_json::Map::new()));
     }
-    let slot = call.streams.reserve()?;
+    let slot = call.shared.streams.reserve()?;
     let records = call.node().export(prefix, call.flag("partial")?).await?;
     Ok(slot.begin(call.node(), "application/x-ndjson", lines(records)))
 }

@@ -5,5 +5,5 @@ use crate::http::error::ApiError;
 use crate::http::response::Response;
 
 pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
-    call.streams.begin(call.node(), call.node().events())
+    call.shared.streams.begin(call.node(), call.node().events())
 }

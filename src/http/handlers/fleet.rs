@@ -64,13 +64,13 @@ pub(crate) async fn summary(call: Call) -> Result<Response, ApiError> {
 
 /// Returns the summaries of all nodes.
 pub(crate) async fn fleet(call: Call) -> Result<Response, ApiError> {
-    let fleet = call.fleet.query(call.node()).await;
-    let (verdict, roster) = call.fleet.evaluate(call.node(), &fleet);
-    let durability = FleetDurability::clone(&call.fleet.durability.load());
+    let fleet = call.shared.fleet.query(call.node()).await;
+    let (verdict, roster) = call.shared.fleet.evaluate(call.node(), &fleet);
+    let durability = FleetDurability::clone(&call.shared.fleet.durability.load());
     let body = WithRoster { fleet: &*fleet, roster: Some(roster), durability };
     let response = WithVerdict { body, verdict: Some(verdict) };
     let response = WithObservers { body: response, observers: observers(call.node()) };
-    let names: Vec<_> = fleet.nodes.iter().map(|one| call.fleet.names_of(call.node(), &one.name)).collect();
+    let names: Vec<_> = fleet.nodes.iter().map(|one| call.shared.fleet.names_of(call.node(), &one.name)).collect();
     if names.iter().all(StoreNames::is_empty) {
         return Ok(json(&response));
     }

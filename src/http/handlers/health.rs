@@ -70,7 +70,7 @@ pub(crate) async fn verdict(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(crate) async fn metrics(call: Call) -> Result<Response, ApiError> {
-    let accepted: Vec<_> = call.headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect();
+    let accepted: Vec<_> = call.headers().get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect();
     let format = MetricsFormat::accepted(&accepted.join(","));
     let mut page = String::new();
     let written = call.node().encode_metrics(&mut page, call.node().own_page(format));

@@ -123,7 +123,7 @@ fn watch(call: &Call, changes: Watch) -> Result<Response, ApiError> {
     let is_raw = call.flag("raw")?;
     let fresh = changes.filter(|change| std::future::ready(change.fresh));
     let shown = fresh.map(move |change| if is_raw { raw::show(&change) } else { show(&codecs, &change) });
-    call.streams.begin(call.node(), shown)
+    call.shared.streams.begin(call.node(), shown)
 }
 
 /// Converts a change for a watcher.
@@ -156,8 +156,9 @@ pub(crate) async fn put(call: Call) -> Result<Response, ApiError> {
     let disks = disks(&call)?;
     let concern = concern(&call, "confirm")?;
     let within = within(&call)?;
-    let edit = Edit::of_request(&call, key)?;
-    let outcome = apply(call.node(), key, edit, condition).await?;
+    let codec = codec(call.node(), key)?;
+    let edit = Edit::of_request(&call, &*codec, key)?;
+    let outcome = apply(call.node(), key, codec, edit, condition).await?;
     let mut response = written(call.node(), key, &outcome).await?;
     let on_disks = await_disks(&call, Some(&outcome), disks, within).await?;
     if let Some(concern) = concern {
@@ -225,16 +226,21 @@ pub(crate) async fn written(node: &Node, key: &str, outcome: &CasOutcome) -> Res
 
 /// Writes JSON to a key. If `condition` is given, the key must have that version.
 pub(crate) async fn write(node: &Node, key: &str, body: &str, condition: Option<u64>) -> Result<CasOutcome, ApiError> {
-    let edit = Edit::parse(&*codec(node, key)?, key, body)?;
-    apply(node, key, edit, condition).await
+    let codec = codec(node, key)?;
+    let edit = Edit::parse(&*codec, key, body)?;
+    apply(node, key, codec, edit, condition).await
 }
 
-async fn apply(node: &Node, key: &str, edit: Edit, condition: Option<u64>) -> Result<CasOutcome, ApiError> {
-    let codec = codec(node, key)?;
-    let store = node.store();
+async fn apply(
+    node: &Node,
+    key: &str,
+    codec: Arc<dyn Codec>,
+    edit: Edit,
+    condition: Option<u64>,
+) -> Result<CasOutcome, ApiError> {
     let base = match condition {
         None => None,
-        Some(version) => Some(base(&*store, &*codec, key, version).await?),
+        Some(version) => Some(base(&*node.store(), &*codec, key, version).await?),
     };
     // If the callback rejects the write, it saves its full error here, because the store returns only the error's
     // message.
@@ -261,7 +267,7 @@ async fn apply(node: &Node, key: &str, edit: Edit, condition: Option<u64>) -> Re
             )
         }
     };
-    store.cas(key, Box::new(callback)).await.map_err(|error| {
+    node.cas_nonblocking(key, Box::new(callback)).await.map_err(|error| {
         let refused = refused.lock().take();
         refused.filter(|_| matches!(error, StoreError::Aborted(_))).unwrap_or_else(|| error.into())
     })
@@ -293,14 +299,13 @@ enum Edit {
 }
 
 impl Edit {
-    fn of_request(call: &Call, key: &str) -> Result<Self, ApiError> {
-        let codec = codec(call.node(), key)?;
+    fn of_request(call: &Call, codec: &dyn Codec, key: &str) -> Result<Self, ApiError> {
         if !call.flag("raw")? {
             let body = annulus_core::text::decode(&call.body)
                 .map_err(|error| ApiError::bad_request(format!("the body is not JSON: {error}")))?;
-            return Self::parse(&*codec, key, &body);
+            return Self::parse(codec, key, &body);
         }
-        if !holds_json_map(&*codec) {
+        if !holds_json_map(codec) {
             let message = format!("key {key:?} cannot hold a raw value; use a key under {JSON_PREFIX}");
             return Err(ApiError::unprocessable(message));
         }

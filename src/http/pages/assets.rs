@@ -18,7 +18,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     // The ETag hashes the content, because builds of the same version can differ. Browsers revalidate on every use.
     let tag =
         HeaderValue::try_from(format!("\"{:08x}\"", annulus_core::ring::key_hash(text))).expect("digits in quotes");
-    if call.headers.get(IF_NONE_MATCH) == Some(&tag) {
+    if call.headers().get(IF_NONE_MATCH) == Some(&tag) {
         response = HttpResponse::new(Default::default());
         *response.status_mut() = StatusCode::NOT_MODIFIED;
     }

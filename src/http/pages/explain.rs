@@ -66,14 +66,14 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         section.card { h2 { "Remedy" } (blocks(&call, &entry.remedy)) }
         p {
             @if let Some(alert) = &entry.alert { a href=(link(&call, alert)) { "Runbook of " (alert) } " · " }
-            a href={ (call.root) "explain" } { "All problem codes and alerts" }
+            a href={ (call.root()) "explain" } { "All problem codes and alerts" }
         }
     };
     Ok(page(&call, "explain", &entry.code, &body))
 }
 
 fn link(call: &Call, code: &str) -> String {
-    format!("{}explain/{}", call.root, encode(code))
+    format!("{}explain/{}", call.root(), encode(code))
 }
 
 /// Renders paragraphs and examples.

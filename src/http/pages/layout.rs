@@ -49,7 +49,7 @@ pub(super) fn page_with_verdict(
     body: &Markup,
 ) -> Response {
     let node = call.node();
-    let root = call.root.as_str();
+    let root = call.root();
     let state = state(node);
     // An application can keep serving the pages of a node that has ended.
     let has_ended = matches!(state, "stopped" | "failed");
@@ -125,9 +125,9 @@ fn banners(node: &Node, ended: Option<&str>) -> Markup {
 
 /// Renders the visitor's permissions, with a login link or logout button.
 fn login_status(call: &Call) -> Markup {
-    let root = &call.root;
+    let root = call.root();
     html! {
-        @match &call.visitor {
+        @match call.visitor() {
             Visitor::Anonymous => { " · " a href={ (root) "login" } { "log in to make changes" } }
             Visitor::Guest(reason) => { " · read-only: " (reason) }
             Visitor::Admin { mark: None } => {}
@@ -141,7 +141,7 @@ fn login_status(call: &Call) -> Markup {
 /// Renders the hidden CSRF token that every state-changing form needs.
 pub(super) fn csrf_field(call: &Call) -> Markup {
     html! {
-        @if let Visitor::Admin { mark: Some(mark) } = &call.visitor { input type="hidden" name="mark" value=(mark); }
+        @if let Visitor::Admin { mark: Some(mark) } = call.visitor() { input type="hidden" name="mark" value=(mark); }
     }
 }
 
@@ -152,7 +152,7 @@ pub(super) fn may_change(call: &Call) -> bool {
 
 /// Returns `true` if the visitor is an administrator.
 pub(super) fn is_admin(call: &Call) -> bool {
-    matches!(call.visitor, Visitor::Admin { .. })
+    matches!(call.visitor(), Visitor::Admin { .. })
 }
 
 fn document(root: &str, title: &str, body: &Markup) -> Response {

@@ -15,7 +15,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
             "To make changes, enter this node's admin token. It is in the file named by "
             code { "http.admin_token_file" } "."
         }
-        form.card.prose method="post" action={ (call.root) "login" } {
+        form.card.prose method="post" action={ (call.root()) "login" } {
             // Password managers need a user name.
             input type="text" name="user" value="admin" autocomplete="username" hidden;
             label
@@ -30,7 +30,7 @@ pub(in crate::http) async fn log_in(call: Call) -> Result<Response, ApiError> {
     let form = call.form()?;
     let token = form.field("token").unwrap_or_default();
     let now = call.node().env().now();
-    let cookie = call.admin.log_in(token, now, call.over_tls)?;
+    let cookie = call.shared.admin.log_in(token, now, call.over_tls())?;
     with_cookie(&call, &cookie)
 }
 
@@ -40,7 +40,7 @@ pub(in crate::http) async fn log_out(call: Call) -> Result<Response, ApiError> {
 
 fn with_cookie(call: &Call, cookie: &str) -> Result<Response, ApiError> {
     let cookie = HeaderValue::try_from(cookie).map_err(|error| ApiError::internal(error.to_string()))?;
-    let mut response = see_other(&call.root)?;
+    let mut response = see_other(call.root())?;
     response.headers_mut().insert(SET_COOKIE, cookie);
     Ok(response)
 }

@@ -51,13 +51,13 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
         Some(status) => html! {
             (progress_bar(&status, call.node().stage().unwrap_or(Stage::Wired), stores))
             @let guided = call.node().guide_status().await;
-            @let retirement = call.fleet.retirement(call.node()).await;
+            @let retirement = call.shared.fleet.retirement(call.node()).await;
             // After the seal the old store is expected to go stale, so hide the gates and comparisons.
             @if let Some(over) = call.node().guided_move().filter(|guided| guided.over) {
                 (sealed_notice(&over, stores))
                 @if let Some(guided) = &guided { (guide::panel(&call, guided)) }
             } @else {
-                @let fleet = call.fleet.query_or_cached(call.node()).await;
+                @let fleet = call.shared.fleet.query_or_cached(call.node()).await;
                 @let blockers = flip_blockers(&call, &fleet);
                 @if let Some(guided) = &guided { (guide::panel(&call, guided)) }
                 div.split {
@@ -166,7 +166,7 @@ fn flip_blockers(call: &Call, fleet: &Fleet) -> Blockers {
     let reason = |node: &FleetNode| match (&node.summary, &node.error) {
         (_, Some(error)) => Some(format!("The node {error}")),
         (Some(said), None) if said.preflight.is_none() => {
-            let store = call.fleet.names_of(call.node(), &node.name).of(said.store);
+            let store = call.shared.fleet.names_of(call.node(), &node.name).of(said.store);
             Some(format!("The node has one store only, {store}"))
         }
         _ => None,

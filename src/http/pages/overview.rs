@@ -23,9 +23,9 @@ const MAX_ROWS: usize = 200;
 
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let node = call.node();
-    let root = call.root.as_str();
-    let fleet = call.fleet.query_or_cached(node).await;
-    let (verdict, roster) = call.fleet.evaluate(node, &fleet);
+    let root = call.root();
+    let fleet = call.shared.fleet.query_or_cached(node).await;
+    let (verdict, roster) = call.shared.fleet.evaluate(node, &fleet);
     let partitioned = node.partition_rings();
     let troubled = other_nodes_with_problems(node, &fleet);
     let findings = html! {
@@ -48,7 +48,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         @if !partitioned.is_empty() { (partitions::rings(&partitioned, root)) }
         (shards::summary(node, root))
         div.split {
-            (card("nodes", "Nodes", &nodes(node, &fleet, &roster, &call.fleet.durability.load())))
+            (card("nodes", "Nodes", &nodes(node, &fleet, &roster, &call.shared.fleet.durability.load())))
             (card("this-node", "This node", &facts(node, root)))
         }
     };

@@ -69,7 +69,7 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
 
 /// Returns `true` if `Accept` explicitly lists JSON, as scripts written for dskit's ring page do.
 fn accepts_json(call: &Call) -> bool {
-    let accepted = call.headers.get_all(::http::header::ACCEPT);
+    let accepted = call.headers().get_all(::http::header::ACCEPT);
     accepted.iter().any(|value| value.to_str().is_ok_and(|value| value.contains("application/json")))
 }
 
@@ -125,7 +125,7 @@ fn time(unix: i64) -> String {
 
 /// Describes whether other nodes have the same ring digest.
 async fn agreement(call: &Call, status: &RingStatus) -> String {
-    let fleet = call.fleet.query_or_cached(call.node()).await;
+    let fleet = call.shared.fleet.query_or_cached(call.node()).await;
     let views = fleet.nodes.iter().filter_map(|node| node.summary.as_ref()).flat_map(|node| &node.rings);
     let (same, other): (Vec<_>, Vec<_>) =
         views.filter(|ring| ring.name == status.name).partition(|ring| ring.digest == status.digest);

@@ -20,8 +20,8 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     let body = html! {
         @if handles.is_empty() {
             p.notice { "This node has no rings. Add them under " code { "rings" } " in its configuration." }
-        } @else { (card("rings", "Instance rings", &table(&handles, &call.root))) }
-        @if !partitions.is_empty() { (super::partitions::rings(&partitions, &call.root)) }
+        } @else { (card("rings", "Instance rings", &table(&handles, call.root()))) }
+        @if !partitions.is_empty() { (super::partitions::rings(&partitions, call.root())) }
     };
     Ok(layout::page(&call, "ring", "Rings", &body))
 }

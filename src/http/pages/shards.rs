@@ -207,7 +207,7 @@ fn shard_list(call: &Call, table: &ShardingStatus, from: usize) -> Markup {
                 @for first in (0..total).step_by(PAGE_SIZE) {
                     @let range = format!("{first}–{}", (first + PAGE_SIZE).min(total) - 1);
                     @if first == from { strong { (range) } }
-                    @else { a href={ (link(&call.root, table)) "&from=" (first) } { (range) } }
+                    @else { a href={ (link(call.root(), table)) "&from=" (first) } { (range) } }
                     " "
                 }
             }

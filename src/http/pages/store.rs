@@ -30,7 +30,7 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     let prefix = call.parameter("prefix").unwrap_or_default();
     let keys = call.node().store().list(prefix).await?;
     let (folders, here) = children(&keys, prefix);
-    let root = &call.root;
+    let root = call.root();
     let body = html! {
         (form_result(&call))
         section.card {
@@ -83,7 +83,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         return kv::get(call).await;
     }
     let key = call.name("key");
-    let root = call.root.as_str();
+    let root = call.root();
     let entry = kv::read(call.node(), key).await?;
     let mut excerpt = Excerpt::default();
     serde_json::to_writer_pretty(&mut excerpt, &entry.value).map_err(|error| ApiError::internal(error.to_string()))?;

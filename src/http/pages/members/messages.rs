@@ -20,7 +20,8 @@ pub(crate) fn section(call: &Call) -> Markup {
     let body = html! {
         p {
             "The latest " (MAX_MESSAGES) " messages in each direction. The "
-            a href={ (call.root) "api/v1/messages" } { "JSON API" } " has more. Follow a message's ID for its content."
+            a href={ (call.root()) "api/v1/messages" } { "JSON API" }
+            " has more. Follow a message's ID for its content."
         }
         @for (title, list) in [("Received", &messages.received), ("Sent", &messages.sent)] {
             details id={ "messages-" (title.to_lowercase()) } {
@@ -36,7 +37,7 @@ fn table(call: &Call, messages: &[GossipedMessage], now: i64) -> Markup {
     let rows = html! {
         @for message in messages {
             tr {
-                th scope="row" { a href={ (call.root) "api/v1/messages/" (message.id) } { (message.id) } }
+                th scope="row" { a href={ (call.root()) "api/v1/messages/" (message.id) } { (message.id) } }
                 td { (ago((now - message.unix_ms) / 1000)) }
                 td { (path_label(message.way)) }
                 td { (name(&message.key)) @if message.deleted { ", deleted" } }

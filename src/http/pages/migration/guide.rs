@@ -68,7 +68,9 @@ pub(crate) fn panel(call: &Call, status: &GuideStatus) -> Markup {
             (blockers(call.node(), status, stage))
             @if let Some(step) = status.next_steps.first() { h3 { "Next step" } (next_step(step)) }
             @if call.node().is_observer() { p { "This node is an observer. To change the stage, use another node." } }
-            @else if !may_change(call) { p { "To change the stage, " a href={ (call.root) "login" } { "log in" } "." } }
+            @else if !may_change(call) {
+                p { "To change the stage, " a href={ (call.root()) "login" } { "log in" } "." }
+            }
             @else { @for choice in orders { (stage_form(call, choice.goal, choice.about, choice.action)) } }
             @if let Some(log) = call.node().guide_log().filter(|log| !log.epochs.is_empty()) { (audit_log(&log)) }
         }
