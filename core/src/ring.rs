@@ -40,7 +40,7 @@
 //! | The order, repetition and grouping of updates do not affect the result | `law_6_…` |
 //! | Unknown fields survive decoding and encoding | `codec/tests.rs` |
 //! | The same ring gives the same owners as in dskit | `merge/dskit/tests.rs`, top-level `tests/ring/vectors.rs` |
-//! | A removed instance stays removed, however long a network partition lasts | `merge/admission/tests.rs` |
+//! | A removed instance stays removed, even if a network partition outlasts its tombstone | `merge/admission/tests.rs` |
 //! | Entries from peers are rejected if their timestamp is too old, too far in the future, or missing | `merge/admission/tests.rs` |
 //! | Each token has one owner, and two rings with the same digest (hash) have the same owners | `every_token_has_one_owner_…`, `equal_digests_imply_equal_owners_…` |
 //! | An instance's tokens and heartbeat are changed only by that instance | `a_merge_invents_nothing`, `lifecycle/tests/others.rs` |

@@ -89,6 +89,7 @@ pub(super) fn start_ring(
     let links = RingLinks {
         own: ring.join.then(|| config.node.id.clone()),
         heartbeat_period: ring.heartbeat_period,
+        removal_window: config.memberlist.removal_window,
         owns_partitions: config.partition_rings.iter().any(|one| one.instances(config) == Some(ring.name.as_str())),
         clock: clock.clone(),
         heartbeat: heartbeat_context.as_ref().map(|context| context.address().recipient()),
@@ -163,6 +164,7 @@ fn start_shadow(
     let links = RingLinks {
         own: None,
         heartbeat_period: ring.heartbeat_period,
+        removal_window: config.memberlist.removal_window,
         owns_partitions: false,
         clock: ClockOffset::default(),
         heartbeat: None,

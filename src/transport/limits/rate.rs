@@ -172,10 +172,10 @@ impl Buckets {
         self.busy.entry(ip).or_default()
     }
 
-    /// Removes refilled buckets if the table of non-members is full.
+    /// Removes the refilled buckets of non-members. Every joining member has had one.
     fn evict_refilled(&mut self, now: Instant, rate: Rate) {
         let recently = self.swept.is_some_and(|last| now.saturating_duration_since(last) < SWEEP_INTERVAL);
-        if self.strangers.len() >= MAX_NON_MEMBERS && !recently {
+        if !recently {
             self.swept = Some(now);
             self.strangers.retain(|_, bucket| !bucket.is_full(now, rate));
         }
@@ -273,6 +273,16 @@ mod tests {
         for number in 0..1000 {
             assert_eq!(allowed(&sources, now, numbered(number), 1000), 100);
         }
+    }
+
+    #[test]
+    fn sources_that_come_and_go_take_no_memory() {
+        let sources = Sources::new(RATES, false);
+        let start = Instant::now();
+        for number in 0..100 {
+            assert!(sources.allows(start + Duration::from_secs(2) * number, numbered(number)));
+        }
+        assert_eq!(sources.buckets.lock().strangers.len(), 1);
     }
 
     #[test]

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::ring::Snapshot;
 
@@ -21,10 +22,15 @@ const MIN_AGE: i64 = 10;
 /// Maximum remembered peers. Peers choose their own names, so the history needs a bound.
 const MAX_PEERS: usize = 65_536;
 
+/// Number of the most recently live peers that are remembered beyond the removal window.
+const KEPT_PEERS: usize = 256;
+
 /// The history of one ring's instances and of the gossip members.
 #[derive(Debug, Default)]
 pub struct MergeDetector {
     peers: BTreeMap<Arc<str>, Peer>,
+    /// How long an absent peer is remembered, or zero for no limit.
+    removal_window: Duration,
     /// The time of the last observation.
     observed: Option<i64>,
     /// When this node first saw another instance. Instances that appear soon afterwards are assumed to belong to this
@@ -56,6 +62,12 @@ struct Arrival {
 }
 
 impl MergeDetector {
+    /// Creates a detector that may forget a peer after an absence of `removal_window`, unless that is zero.
+    #[must_use]
+    pub fn new(removal_window: Duration) -> Self {
+        Self { removal_window, ..Self::default() }
+    }
+
     /// Records the ring and the names of the live gossip members. `own` is the id of this node's instance. Call this
     /// about once a second, except while the store is unreachable. Further calls in the same second do nothing.
     pub fn observe<'a>(
@@ -103,6 +115,7 @@ impl MergeDetector {
             arrival.is_recent = now - arrival.at < REPORT_FOR.saturating_add(timeout);
             !is_explained && ring.instance(id).is_some()
         });
+        self.expire_peers(ring, now);
         self.limit_peers(now);
     }
 
@@ -134,20 +147,32 @@ impl MergeDetector {
         *earliest = since.min(*earliest);
     }
 
+    /// Forgets the peers that left before the removal window, so that peers that come and go do not accumulate.
+    fn expire_peers(&mut self, ring: &Snapshot, now: i64) {
+        if self.peers.len() > KEPT_PEERS && !self.removal_window.is_zero() {
+            let window_start = now.saturating_sub_unsigned(self.removal_window.as_secs());
+            let cut = window_start.min(self.nth_last_live(self.peers.len() - KEPT_PEERS));
+            self.peers.retain(|name, peer| peer.last_live >= cut || ring.instance(name).is_some());
+        }
+    }
+
     /// Forgets the half of the peers that has been absent longest, once there are too many.
     fn limit_peers(&mut self, now: i64) {
         if self.peers.len() > MAX_PEERS {
-            let mut times: Vec<i64> = self.peers.values().map(|peer| peer.last_live).collect();
-            let median = *times.select_nth_unstable(MAX_PEERS / 2).1;
+            let median = self.nth_last_live(MAX_PEERS / 2);
             self.peers.retain(|_, peer| peer.last_live > median || peer.last_live == now);
         }
+    }
+
+    /// Returns when the peer at `index` was last live, counting from the one that has been absent longest.
+    fn nth_last_live(&self, index: usize) -> i64 {
+        let mut times: Vec<i64> = self.peers.values().map(|peer| peer.last_live).collect();
+        *times.select_nth_unstable(index).1
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::ring::{Desc, Instance, RingOptions};
 
@@ -269,6 +294,19 @@ mod tests {
         suspended.add("b", suspended.now + 10);
         suspended.now += 3600;
         assert_eq!(suspended.run(300), "");
+    }
+
+    #[test]
+    fn only_the_latest_peers_outlast_the_removal_window() {
+        let ring = Snapshot::build(&Desc::default(), &RingOptions::default(), Duration::ZERO);
+        let mut detector = MergeDetector::new(Duration::from_secs(600));
+        for number in 0..300 {
+            detector.observe(&ring, std::iter::once(number.to_string().as_str()), None, START + number);
+        }
+        assert_eq!(detector.peers.len(), 300);
+        detector.observe(&ring, std::iter::empty(), None, START + 3600);
+        assert_eq!(detector.peers.len(), KEPT_PEERS);
+        assert!(detector.peers.contains_key("299") && !detector.peers.contains_key("0"));
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //!   tombstone that removes an entry with such a timestamp, because a removal must win regardless of clocks.
 //! - **Removed.** After a tombstone expires, its instance can return only with a newer entry. An older entry comes from
 //!   a node that was cut off, and the removal is gossiped again. A network partition can therefore outlast the
-//!   tombstones.
+//!   tombstones. Beyond the removal window, the store keeps only the latest of these removals.
 //! - **Stale.** In rings that remove long-dead instances ([`RingRules::stale_after`]), an unknown instance that has
 //!   been dead for longer is refused. In other rings, dead instances keep their tokens until they are removed, so a
 //!   newly started node must accept them at any age.

@@ -81,6 +81,8 @@ pub(crate) struct RingShared {
 pub(crate) struct RingLinks {
     pub(crate) own: Option<String>,
     pub(crate) heartbeat_period: Duration,
+    /// The setting `memberlist.removal_window`.
+    pub(crate) removal_window: Duration,
     /// Whether the ring's instances are the owners in one of the node's partition rings.
     pub(crate) owns_partitions: bool,
     pub(crate) clock: ClockOffset,
@@ -97,8 +99,10 @@ impl RingShared {
         health_clock: HealthClock,
         source: RingSource,
         events: EventHub,
-        RingLinks { own, heartbeat_period, owns_partitions, clock, heartbeat, members, watcher }: RingLinks,
+        links: RingLinks,
     ) -> Arc<Self> {
+        let RingLinks { own, heartbeat_period, removal_window, owns_partitions, clock, heartbeat, members, watcher } =
+            links;
         let env = events.env().clone();
         let empty = Desc::default();
         let snapshot = Snapshot::build_with(&empty, options, placement, env.now().unix);
@@ -115,7 +119,7 @@ impl RingShared {
             events,
             health_clock: Mutex::new(health_clock),
             monitor: Mutex::new(monitor),
-            merge_detector: Mutex::default(),
+            merge_detector: Mutex::new(MergeDetector::new(removal_window)),
             sightings: Mutex::new(if heeds_deaths { Sightings::with_gossip_deaths() } else { Sightings::default() }),
             own,
             heartbeat_period,

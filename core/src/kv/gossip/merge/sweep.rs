@@ -4,6 +4,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use super::combine;
+use super::removals::Retention;
 use crate::clock::Now;
 use crate::kv::codec::Codec as _;
 use crate::kv::gossip::state::Origin;
@@ -25,6 +26,42 @@ const STEP_KEYS: usize = 512;
 
 /// Approximate maximum bytes of values per sweep step.
 const STEP_BYTES: usize = 4 << 20;
+
+/// Number of a ring's latest removals that are kept beyond the removal window.
+const KEPT_REMOVALS: usize = 256;
+
+impl Stored {
+    /// Drops a ring's removals from before the removal window, so that instances that come and go do not accumulate.
+    fn expire_removed_instances(&mut self, config: &GossipConfig, now: Now) {
+        let has_window = self.codec.goes_first() && !config.removal_window.is_zero();
+        let Some(removed) = self.forgotten.as_mut().filter(|_| has_window) else { return };
+        let excess = removed.content().len().saturating_sub(KEPT_REMOVALS);
+        if excess == 0 {
+            return;
+        }
+        // A value does not list the times of its tombstones, so bisect for the earliest cut that drops the excess.
+        let drops_excess = |cut: i64| removed.without_tombstones(Some(cut)).1 >= excess;
+        let mut cut = config.window_start(now);
+        if drops_excess(cut) {
+            let steps = (0..u32::BITS).rev().map(|bit| 1_i64 << bit);
+            cut = steps.fold(cut, |cut, step| if drops_excess(cut - step) { cut - step } else { cut });
+        }
+        *removed = removed.without_tombstones(Some(cut)).0;
+    }
+}
+
+impl Retention<'_> {
+    /// Returns `true` if a deleted key can be purged. Both the delete's timestamp and its arrival at this node must be
+    /// older than `obsolete_timeout`, because either node's clock may be wrong. If the timestamp is far in the future,
+    /// only the arrival counts.
+    fn can_purge(&self, now: Now, stored: &Stored) -> bool {
+        let timeout = self.config.obsolete_timeout;
+        let heard = stored.deleted_since.map(|since| now.mono.saturating_duration_since(since));
+        !timeout.is_zero()
+            && heard.is_some_and(|heard| heard > timeout)
+            && (stored.liveness.expired(now, timeout) || stored.liveness.secs() > self.latest_time(now.unix_secs()))
+    }
+}
 
 impl GossipStore {
     /// Runs one step of the sweep if it is due. Each call continues with the next batch of keys.
@@ -70,7 +107,7 @@ impl GossipStore {
 
     pub(crate) fn sweep_key(&mut self, now: Now, key: &str) {
         let Some(mut stored) = self.lookup(key) else { return };
-        if stored.is_old_delete() || self.can_purge(now, &stored) {
+        if stored.is_old_delete() || self.retention().can_purge(now, &stored) {
             if self.retention().keeps_delete(now.unix_secs(), &stored.codec, stored.liveness) {
                 self.keep_delete(now, key, stored.codec, stored.liveness, Origin::PEER);
                 return;
@@ -83,6 +120,7 @@ impl GossipStore {
         }
 
         self.age_tombstones(now, key, &mut stored);
+        stored.expire_removed_instances(&self.config, now);
         self.retention().fit_tombstones(now, key, &mut stored, 0);
         let awaits_purge = stored.liveness.deleted && !self.config.obsolete_timeout.is_zero();
         stored.settled = stored.tombstones == 0 && !awaits_purge;
@@ -123,18 +161,6 @@ impl GossipStore {
         if is_unsettled && let Some(stored) = self.lookup(key).filter(Stored::is_packable) {
             self.put_back(key, Stored { settled: true, ..stored });
         }
-    }
-
-    /// Returns `true` if a deleted key can be purged. Both the delete's timestamp and its arrival at this node must be
-    /// older than `obsolete_timeout`, because either node's clock may be wrong. If the timestamp is far in the future,
-    /// only the arrival counts.
-    fn can_purge(&self, now: Now, stored: &Stored) -> bool {
-        let timeout = self.config.obsolete_timeout;
-        let heard = stored.deleted_since.map(|since| now.mono.saturating_duration_since(since));
-        !timeout.is_zero()
-            && heard.is_some_and(|heard| heard > timeout)
-            && (stored.liveness.expired(now, timeout)
-                || stored.liveness.secs() > self.retention().latest_time(now.unix_secs()))
     }
 
     /// Returns a key's state for merging a peer's update, without the tombstones that have expired since the last

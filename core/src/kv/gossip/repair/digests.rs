@@ -18,7 +18,10 @@ use crate::kv::heartbeat_tracker::{DigestChanges, HeartbeatTracker};
 use crate::kv::value::Value;
 use crate::wire::compact::Beat;
 
-/// Maximum number of outdated digests remembered. Peers may still send or request them.
+/// Number of outdated digests remembered for each current one, within the two bounds below. Peers may still send or
+/// request them.
+const OUTDATED_PER_DIGEST: usize = 4;
+const MIN_OUTDATED: usize = 256;
 const MAX_OUTDATED: usize = 4096;
 
 /// The key, or the entry of a key, that a digest identifies.
@@ -168,7 +171,8 @@ impl Digests {
         if self.former.insert(digest, source).is_none() {
             self.former_in_order.push_back(digest);
         }
-        while self.former_in_order.len() > MAX_OUTDATED {
+        let limit = (OUTDATED_PER_DIGEST * self.sources.len()).clamp(MIN_OUTDATED, MAX_OUTDATED);
+        while self.former_in_order.len() > limit {
             if let Some(oldest) = self.former_in_order.pop_front() {
                 self.former.remove(&oldest);
             }

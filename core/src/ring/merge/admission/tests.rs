@@ -217,6 +217,36 @@ fn a_removed_instance_stays_removed_over_a_partition_longer_than_its_tombstone()
 }
 
 #[test]
+fn only_the_latest_removals_outlast_the_removal_window() {
+    let refused_after = |removals: u64, minutes: u32| {
+        let codecs = Arc::new(Codecs::default());
+        codecs.register("ring", Arc::new(RingRules::default().codec_with_clock(ClockOffset::default())));
+        let config = GossipConfig { removal_window: 20 * MINUTE, ..GossipConfig::default() };
+        let mut here = Node { store: GossipStore::new(config, codecs), told: Vec::new() };
+        let mut there = Node::new();
+        let mut now = now();
+        there.write(now, |desc| {
+            desc.instances = (0..removals).map(|id| (id.to_string().into(), entry(NOW - 1, Active))).collect();
+        });
+        here.pull(now, &there);
+        for id in 0..removals {
+            now = now + Duration::from_secs(1);
+            here.write(now, |desc| drop(desc.instances.remove(id.to_string().as_str())));
+        }
+        for _ in 0..minutes {
+            now = now + MINUTE;
+            here.write(now, |desc| drop(desc.instances.insert("b".into(), entry(now.unix_secs(), Active))));
+            here.store.handle(now, Input::Tick);
+        }
+        here.pull(now, &there);
+        here.store.stats().entries_refused.removed
+    };
+    assert_eq!(refused_after(10, 30), 10);
+    assert_eq!(refused_after(300, 14), 300);
+    assert_eq!(refused_after(300, 30), 256);
+}
+
+#[test]
 fn removed_instance_can_register_again() {
     let (mut here, mut there, now) = cut_off_over_a_removal();
     let back = now.unix_secs();
