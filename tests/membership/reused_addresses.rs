@@ -1,4 +1,4 @@
-//! A cluster stops dialling a dead member whose address another cluster has taken.
+//! A cluster stops dialling a dead member whose address another cluster has taken, but a split still heals.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -26,4 +26,28 @@ fn the_new_owner_of_a_dead_members_address_is_left_alone() {
 
     cluster.advance(5 * MINUTE);
     assert!(!is_alarmed());
+}
+
+#[test]
+fn a_split_by_a_hasty_label_rollout_heals_even_if_the_seed_is_gone() {
+    for is_seed_gone in [false, true] {
+        let starts = Cell::new(0);
+        let builder = Cluster::builder(3).configure(move |number, config| {
+            // Node 2 enforces the new label at its first restart, and accepts the old one again at its second.
+            let restarts = if number == 2 { starts.replace(starts.get() + 1) } else { 0 };
+            config.memberlist.cluster_label = if restarts == 0 { "old" } else { "new" }.to_owned();
+            config.memberlist.cluster_label_verification_disabled = restarts != 1;
+            config.memberlist.join_members.truncate(1);
+        });
+        let mut cluster = builder.start();
+        if is_seed_gone {
+            cluster.leave(0);
+        }
+        for _ in 0..2 {
+            cluster.kill(2);
+            cluster.restart(2);
+            cluster.advance(5 * MINUTE);
+        }
+        cluster.complete();
+    }
 }

@@ -6,6 +6,8 @@
 //!
 //! A failed member's address may be reused. It is given up once a live member has it, or once the program there keeps
 //! closing the connection, as a cluster with another label does. That cluster would report each attempt as a problem.
+//! A proxy in front of an unreachable member closes connections too. A node that is missing all its seeds therefore
+//! keeps trying, because the other side of a partition cannot find it through them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -101,9 +103,8 @@ impl Rejoin {
     pub(crate) fn contacted(&mut self, to: SocketAddr, contact: &Contact) {
         let is_rejected = matches!(contact, Contact::Failed(error) if error.kind == ContactErrorKind::Closed);
         for failed in self.failed.values_mut().filter(|failed| failed.addr == to) {
-            failed.rejections = if is_rejected { failed.rejections + 1 } else { 0 };
+            failed.rejections = if is_rejected { failed.rejections.saturating_add(1) } else { 0 };
         }
-        self.failed.retain(|_, failed| failed.rejections < MAX_REJECTIONS);
     }
 
     /// Resets the backoff and schedules a check in about one second.
@@ -129,6 +130,8 @@ impl Rejoin {
         let missing = |addr: &SocketAddr| *addr != shared.local.addr && !live.contains(addr);
         self.failed.retain(|_, failed| now < failed.since + FAILED_RETENTION && missing(&failed.addr));
         let seeds: Vec<SocketAddr> = self.seeds.iter().copied().filter(missing).collect();
+        let misses_all_seeds = !seeds.is_empty() && seeds == self.seeds;
+        self.failed.retain(|_, failed| failed.rejections < MAX_REJECTIONS || misses_all_seeds);
         let failed: Vec<SocketAddr> = self.failed.values().map(|failed| failed.addr).collect();
         let mut targets = if shared.has_live_peers() {
             self.pick_targets(now, &seeds, &failed, shared)
@@ -202,21 +205,25 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_member_is_given_up_after_three_rejections_in_a_row_but_a_seed_is_not() {
+    fn a_failed_member_is_given_up_after_three_rejections_in_a_row_unless_all_seeds_are_missing() {
         let now = Now::read();
-        let mut rejoin = Rejoin::with_seeds(vec![addr(8)]);
-        let shared = shared(now, 3);
+        let mut rejoin = Rejoin::default();
+        let mut shared = shared(now, 3);
+        rejoin.set_seeds(now.mono, vec![addr(2), addr(8)], &mut shared);
         let failed = Member { addr: addr(9).ip().into(), ..Member::clone(shared.members.get(&"n3".into()).unwrap()) };
         rejoin.member_failed(now.mono, &failed);
 
         let closed = Contact::Failed(ContactError::closed());
         let timeout = Contact::Failed(ContactError::new(ContactErrorKind::Timeout, "no response"));
         for contact in [&closed, &closed, &timeout, &timeout, &timeout, &closed, &closed, &closed] {
-            assert_eq!(rejoin.addresses(), [addr(8), addr(9)]);
+            assert_eq!(look(&mut rejoin, &mut shared).1, [addr(8), addr(9)]);
             rejoin.contacted(addr(8), contact);
             rejoin.contacted(addr(9), contact);
         }
-        assert_eq!(rejoin.addresses(), [addr(8)]);
+        rejoin.set_seeds(now.mono, vec![addr(8)], &mut shared);
+        assert_eq!(look(&mut rejoin, &mut shared).1, [addr(8), addr(9)]);
+        rejoin.set_seeds(now.mono, vec![addr(2), addr(8)], &mut shared);
+        assert_eq!(look(&mut rejoin, &mut shared).1, [addr(8)]);
     }
 
     #[test]
