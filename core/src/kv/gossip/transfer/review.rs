@@ -26,7 +26,8 @@ const TURN: Duration = Duration::from_secs(1);
 /// The pause after reviews that have not removed their cause.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 
-/// Maximum number of rounds in a review. Only concurrent changes of the roster need more than two.
+/// Maximum number of rounds in a review. More than two are needed only if the roster changes meanwhile, or if a delete
+/// crosses later writes during an export.
 const MAX_ROUNDS: u32 = 8;
 
 /// How long exports must stay refused before that is a problem.
@@ -151,7 +152,7 @@ impl Transfers {
         };
     }
 
-    /// Starts a review if one is ordered or due. Returns whether it did.
+    /// Starts a review if one is ordered or due. Returns whether a round has begun.
     fn begin_review(&mut self, now: Now, store: &GossipStore) -> bool {
         let delay = self.review_delay(store);
         let review = &mut self.review;
@@ -170,14 +171,13 @@ impl Transfers {
         review.rounds = 0;
         review.serving = std::mem::take(&mut review.waiting);
         let is_bystander = store.contents.lock().fleet.current.is_bystander;
-        self.begin_round(store, if is_bystander { Effort::Fetch } else { Effort::Exchange });
-
-        // A leaving node without values has nothing to hand over.
-        let is_idle = !self.replicas.values().any(|replica| replica.is_counted(store));
-        let only_leaves = self.review.serving.iter().all(|order| order.purpose == Purpose::Leave);
-        if let Some(round) = self.review.round.as_mut().filter(|_| only_leaves && (is_idle || is_bystander)) {
-            round.scopes.clear();
+        let can_hand_over = !is_bystander && self.replicas.values().any(|replica| replica.is_counted(store));
+        if !can_hand_over && review.serving.iter().all(|order| order.purpose == Purpose::Leave) {
+            review.unreached = None;
+            self.end_review(BTreeSet::new());
+            return false;
         }
+        self.begin_round(store, if is_bystander { Effort::Fetch } else { Effort::Exchange });
         true
     }
 
@@ -206,28 +206,25 @@ impl Transfers {
         self.review.unreached = round.unreached(store);
         let is_last = self.review.rounds >= MAX_ROUNDS;
         let is_leave = self.review.serves(Purpose::Leave) && round.effort > Effort::Fetch && !round.scopes.is_empty();
-        let effort = match self.conclude(now, store, round, is_last) {
-            _ if is_last => None,
-            Next::Done if !is_leave || round.effort == Effort::HandOver => None,
-            // The first round has brought the deletes that make a node repeat its writes, so a leave needs a second.
-            _ if is_leave => Some(Effort::HandOver),
-            Next::Announce => Some(Effort::Announce),
-            Next::Done | Next::Repeat => Some(round.effort),
-        };
-        match effort {
-            Some(effort) => {
-                self.review.is_handing_over |= is_leave;
-                self.begin_round(store, effort);
-            }
-            None => self.end_review(round),
+        let next = self.conclude(now, store, round, is_last);
+        // The first round has brought the deletes that make a node repeat its writes, so a leave needs a second.
+        let must_hand_over = is_leave && round.effort != Effort::HandOver;
+        if is_last || (next == Next::Done && !must_hand_over) {
+            let is_served = |scope: &&Scope| self.replicas.get(*scope).is_some_and(Replica::is_served);
+            let scopes = round.scopes.keys().filter(is_served).cloned().collect();
+            self.end_review(scopes);
+        } else if is_leave {
+            self.review.is_handing_over = true;
+            self.begin_round(store, Effort::HandOver);
+        } else {
+            self.begin_round(store, if next == Next::Announce { Effort::Announce } else { round.effort });
         }
     }
 
-    fn end_review(&mut self, round: &Round) {
-        let is_served = |scope: &&Scope| self.replicas.get(*scope).is_some_and(Replica::is_served);
+    fn end_review(&mut self, scopes: BTreeSet<Scope>) {
         let result = Reviewed {
             id: 0,
-            scopes: round.scopes.keys().filter(is_served).cloned().collect(),
+            scopes,
             refusal: self.refusal(),
             accepted: std::mem::take(&mut self.review.accepted),
             has_met: self.replicas.values().filter_map(Replica::roster).any(|roster| roster.has_met),
