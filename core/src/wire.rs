@@ -52,6 +52,7 @@ pub use layers::compress::Compression;
 pub use layers::crc::CRC_HEADER;
 pub use layers::crypt::EncryptionVersion;
 pub use layers::label::{Label, MAX_LABEL};
+pub(crate) use message::node_checksum;
 pub use message::{
     Ack, Alive, Dead, IndirectPing, MemberState, Message, Nack, NodeName, Ping, PushNode, PushPull, Source,
     StreamMessage, Suspect, VSN, Vsn, WireIp,

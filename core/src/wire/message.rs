@@ -11,6 +11,11 @@ use bytes::Bytes;
 
 use super::layers::label::Label;
 
+/// Returns the checksum of a node's id, as a durable member announces it.
+pub(crate) fn node_checksum(id: &str) -> u32 {
+    crc32fast::hash(id.as_bytes())
+}
+
 /// The name of a member, unique in its cluster.
 ///
 /// Cheap to clone. Unlike Go peers, Annulus rejects messages with names that are not UTF-8.

@@ -37,6 +37,21 @@ fn a_loss_outlasts_a_deploy_until_it_is_accepted_even_if_the_empty_nodes_start_f
 }
 
 #[test]
+fn a_loss_under_new_names_stops_exports_as_soon_as_the_old_disk_has_joined() {
+    let mut fleet = after_a_loss();
+    fleet.configure.replace(|number, config| config.node.id = format!("renamed-{number}"));
+    fleet.start(&[0, 1]);
+    fleet.cluster.restart(2);
+    fleet.until("the old disk has joined", || fleet.nodes().all(|node| node.members().list.len() == 3));
+    assert!(ALL.iter().all(|node| fleet.export(*node).is_err()));
+
+    fleet.advance(5 * SECOND);
+    fleet.assert_finding("disk_unchecked", "missing: node-0, node-1");
+    fleet.advance(MINUTE);
+    assert_eq!(fleet.findings("export_blocked").lines().count(), 3);
+}
+
+#[test]
 fn members_without_disks_do_not_stand_in_for_lost_ones() {
     let mut fleet = after_a_loss();
     fleet.configure.replace(|number, config| config.memberlist.durable = number == 2);

@@ -47,13 +47,13 @@ use self::review::Review;
 pub use self::review::{Purpose, Reviewed};
 pub use self::status::ScopeStatus;
 use super::durability::Disk;
-use super::state::peers::{Peer, node_checksum};
+use super::state::peers::Peer;
 use super::{GossipStore, Output};
 use crate::clock::Now;
 use crate::cold::CollectMap as _;
 use crate::kv::codec::Scope;
-use crate::wire::NodeName;
 use crate::wire::compact::{Compact, CompactMessage, MAGIC, Outbound, SAVE};
+use crate::wire::{NodeName, node_checksum};
 
 /// Maximum concurrent requests for summaries. More than one, so that a dead member does not delay the start.
 const MAX_QUESTIONS: usize = 3;
@@ -242,8 +242,13 @@ impl Transfers {
             Some(local) => self.replicas.get(&local).map_or(Standing::CatchingUp, |replica| replica.standing),
             None => Standing::Unregistered,
         };
-        let summary =
-            |scope| Summary { standing: standing(scope).into(), leaving: self.leaving, ..store.summary(scope) };
+        let process = Some(self.started);
+        let summary = |scope| Summary {
+            standing: standing(scope).into(),
+            leaving: self.leaving,
+            process,
+            ..store.summary(scope)
+        };
 
         let summaries = request.scopes.iter().take(MAX_SCOPES).map(summary).collect();
         let mut response =
@@ -253,7 +258,7 @@ impl Transfers {
         if let Some(request) = &request.page {
             let page = store.page(request);
             let has_more = page.header.last.is_some();
-            response.header.page = Some(Page { standing: standing(&request.scope).into(), ..page.header });
+            response.header.page = Some(Page { standing: standing(&request.scope).into(), process, ..page.header });
             response.pairs = page.pairs;
 
             if let Some(replica) = request.scope.local(&store.codecs).and_then(|scope| self.replicas.get_mut(&scope)) {

@@ -2,6 +2,8 @@
 
 use bytes::{Buf, BufMut};
 
+use crate::wire::node_checksum;
+
 /// The flag for [`Durable::holds_expiry`].
 const HOLDS_EXPIRY: u8 = 1;
 
@@ -25,7 +27,7 @@ impl Durable {
     /// Returns the announcement of a node that has just started.
     #[must_use]
     pub fn new(id: &str) -> Self {
-        Self { node: crc32fast::hash(id.as_bytes()), holds_expiry: true, has_failed: false }
+        Self { node: node_checksum(id), holds_expiry: true, has_failed: false }
     }
 
     /// Decodes an entry's value. Later versions may append fields.

@@ -5,7 +5,7 @@ use super::report::Unloaded;
 use super::rows::RowFault;
 use super::task::Replaced;
 use super::verdict::Wait;
-use crate::kv::gossip::state::peers::node_checksum;
+use crate::wire::node_checksum;
 
 /// The disk's copy of a scope.
 #[derive(Debug, Default)]

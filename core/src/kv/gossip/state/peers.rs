@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::cold::CollectMap as _;
-use crate::wire::NodeName;
+use crate::wire::{NodeName, node_checksum};
 
 /// Another live member that holds Annulus's value types.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,11 +24,6 @@ impl Peer {
     pub(crate) fn node(&self) -> u32 {
         self.durable.unwrap_or_else(|| node_checksum(self.name.as_str()))
     }
-}
-
-/// Returns the checksum of a node's id, as a durable member announces it.
-pub(crate) fn node_checksum(id: &str) -> u32 {
-    crc32fast::hash(id.as_bytes())
 }
 
 /// Counts how often in a row the same difference was found with each peer.

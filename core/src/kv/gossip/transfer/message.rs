@@ -228,6 +228,9 @@ pub(super) struct Summary {
     /// The node's `max_bytes`.
     #[prost(uint64, tag = "6")]
     pub(super) max_bytes: u64,
+    /// Identifies the node's process. `None` before release 0.1.5.
+    #[prost(fixed64, optional, tag = "7")]
+    pub(super) process: Option<u64>,
 }
 
 /// Describes the pairs that answer a [`PageRequest`].
@@ -245,4 +248,7 @@ pub(super) struct Page {
     /// The digests in the request that the responder does not have.
     #[prost(fixed64, repeated, tag = "4")]
     pub(super) wanted: Vec<u64>,
+    /// See [`Summary::process`].
+    #[prost(fixed64, optional, tag = "5")]
+    pub(super) process: Option<u64>,
 }

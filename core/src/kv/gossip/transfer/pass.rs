@@ -61,6 +61,8 @@ pub(super) struct Pass {
     page_bytes: usize,
     awaits_page: bool,
     at_end: bool,
+    /// Whether a page has come from another process than the summary.
+    peer_has_restarted: bool,
     /// The keys that the peer may want from the requested page, by their digests at the time of the request.
     offered: BTreeMap<u64, Arc<str>>,
     to_push: VecDeque<Arc<str>>,
@@ -88,6 +90,7 @@ impl Pass {
             page_bytes: store.config.first_page_bytes(),
             awaits_page: false,
             at_end: false,
+            peer_has_restarted: false,
             offered: BTreeMap::new(),
             to_push: VecDeque::new(),
         }
@@ -143,6 +146,7 @@ impl Pass {
         let in_page = wanted.filter(|key| page.last.as_deref().is_none_or(|last| ***key <= *last));
         self.to_push = in_page.cloned().collect();
         self.position.keys = self.position.keys.saturating_add(page.keys);
+        self.peer_has_restarted |= page.process != self.summary.process;
         self.at_end = page.last.is_none();
         self.position.after = page.last.unwrap_or_default();
         Ok(())
@@ -157,9 +161,10 @@ impl Pass {
         self.lineages.as_ref().filter(|start| start.rejected == store.rejected())
     }
 
-    /// Returns `true` if the pass has covered as many keys as the peer had. With fewer, the peer may have restarted.
+    /// Returns `true` if the pass has covered the copy that the summary describes. Deleted keys may expire meanwhile, so
+    /// the number of keys decides only for a release that does not identify its process.
     pub(super) const fn covers_summary(&self) -> bool {
-        self.position.keys >= self.summary.keys
+        !self.peer_has_restarted && (self.summary.process.is_some() || self.position.keys >= self.summary.keys)
     }
 
     /// Returns `true` if this node dropped keys that the peer's higher limits allow. With equal limits, the whole

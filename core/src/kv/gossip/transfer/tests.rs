@@ -4,7 +4,7 @@ mod fleet;
 
 use proptest::prelude::*;
 
-use self::fleet::{Fleet, PREFIX, TICK};
+use self::fleet::{Fleet, Member, PREFIX, TICK};
 use super::message::{MAX_PAGE_KEYS, PageRequest};
 use super::status::STALL_TIMEOUT;
 use super::*;
@@ -230,6 +230,41 @@ fn a_leave_hands_over_keys_that_both_sides_have_changed() {
     (0..2).for_each(|member| fleet.fill(member, "app/both", 3, 20));
     leave(&mut fleet, 0);
     assert!(fleet.members[0].store.local_state() == fleet.members[1].store.local_state());
+}
+
+/// Returns the refusal of an export by member 0. Before each tick, member 1 gets a new key and is passed to `disturb`.
+fn export_beside(fleet: &mut Fleet, disturb: impl Fn(&mut Member, usize)) -> Option<String> {
+    fleet.members[0].transfers.order_review(1, Purpose::Export);
+    let reviewed = (0..KEYS / 2).find_map(|tick| {
+        fleet.fill(1, &format!("app/new{tick}"), 1, 1);
+        disturb(&mut fleet.members[1], tick);
+        fleet.pass(TICK);
+        fleet.members[0].transfers.poll_reviewed()
+    });
+    reviewed.unwrap().refusal
+}
+
+#[test]
+fn an_export_succeeds_while_the_deleted_keys_of_a_member_expire() {
+    let mut fleet = sources(1, 2);
+    fleet.pass(10 * SECOND);
+    let keys = fleet.keys(1);
+    for key in &keys {
+        fleet.members[1].store.delete(fleet.now, key).unwrap();
+        fleet.members[0].store.purge(key);
+    }
+    let expire = |member: &mut Member, tick: usize| {
+        keys.iter().rev().skip(2 * tick).take(2).for_each(|key| member.store.purge(key));
+    };
+    assert_eq!(export_beside(&mut fleet, expire), None);
+}
+
+#[test]
+fn an_export_fails_while_a_member_keeps_restarting_even_with_as_many_keys() {
+    let mut fleet = sources(1, 3);
+    fleet.pass(10 * SECOND);
+    let refusal = export_beside(&mut fleet, |member, _| member.transfers.started += 1);
+    assert!(refusal.unwrap().contains("may have restarted"));
 }
 
 #[test]

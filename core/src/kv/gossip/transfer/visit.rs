@@ -260,7 +260,7 @@ impl Visit {
 
         let start = pass.intact_lineages(store).ok_or("this node has rejected some of its keys")?;
         if !pass.covers_summary() {
-            return Err("it has lost keys meanwhile".to_owned());
+            return Err("it may have restarted meanwhile".to_owned());
         }
         if let Some(replica) = replicas.get_mut(scope) {
             replica.exchange.lineage.absorb(&start.theirs.lineage);

@@ -13,9 +13,10 @@ use crate::kv::gossip::durability::saved::{Loading, Phase, RejectedRow, Saved};
 use crate::kv::gossip::durability::verdict::{Evidence, Reason, Verdict, Wait, Witness};
 use crate::kv::gossip::durability::{Disk, Primary, Replaced, Selection};
 use crate::kv::gossip::state::doubts::Cause;
-use crate::kv::gossip::state::peers::{Peer, node_checksum};
+use crate::kv::gossip::state::peers::Peer;
 use crate::kv::gossip::transfer::message::Standing;
 use crate::kv::gossip::transfer::pass::{Direction, Pass, Position};
+use crate::wire::node_checksum;
 
 /// Age at which a summary is requested again while a node waits for a disk.
 pub(crate) const DISK_SUMMARY_LIFETIME: Duration = Duration::from_millis(150);
