@@ -81,6 +81,16 @@ impl Transfers {
 }
 
 impl Replica {
+    /// Returns the roster that counts until a round has succeeded. Release 0.1.4 did not record whether its roster had
+    /// shrunk to one node or had always been that small, but the lineage still lists the other disks.
+    fn first_roster(&self, legacy: &LegacyRoster, unix_micros: i64) -> Roster {
+        let own_ids = [self.saved.record.id, self.saved.record.disk_id()];
+        let knows_other_disks = self.exchange.lineage.marks.keys().any(|id| !own_ids.contains(id));
+        let mut roster = Roster::converting(legacy, unix_micros);
+        roster.has_met = knows_other_disks && !legacy.members.is_empty();
+        roster
+    }
+
     /// Adds a description to `accepted` if too few took part, and the roster changes all the same.
     fn conclude(&mut self, conditions: &Conditions<'_>, meeting: &Meeting, accepted: &mut Vec<String>) -> Next {
         let Conditions { round, disk, .. } = *conditions;
@@ -90,7 +100,7 @@ impl Replica {
         let is_stable = round.scopes.get(&self.scope) == Some(&self.exchange.lineage.roster_version());
         let may_repeat = !is_stable && !conditions.is_last;
 
-        let mut roster = self.roster().cloned().unwrap_or_else(|| Roster::converting(&conditions.legacy, time));
+        let mut roster = self.roster().cloned().unwrap_or_else(|| self.first_roster(&conditions.legacy, time));
         let tally = roster.tally(&participants, &conditions.left);
         if !tally.is_enough() {
             if may_repeat {
