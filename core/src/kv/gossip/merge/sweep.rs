@@ -191,6 +191,10 @@ impl GossipStore {
                 stored.retain_tombstones(now);
             }
             stored.forgotten = stored.value.forgotten(stored.forgotten.as_ref(), Some(before));
+            // Heartbeats keep a ring's local changes recent for as long as the node runs.
+            if let Some(own) = stored.own.as_mut().filter(|_| stored.codec.goes_first()) {
+                own.change = own.change.without_tombstones(Some(before)).0;
+            }
             stored.value = value;
             stored.encoded = None;
         }
