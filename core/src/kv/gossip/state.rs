@@ -216,6 +216,8 @@ pub(crate) struct State {
     pub(crate) fates: BTreeMap<Arc<str>, Fate>,
     /// How often a delete has discarded later changes, which their writers then repeat.
     pub(crate) crossings: u64,
+    /// The number of pairs in pages that were not merged. A transfer during which it rises is incomplete.
+    pub(crate) rejected: u64,
     /// Local changes up to this time may have failed to be sent, and were not all repeated.
     pub(crate) unsent_until: Option<Instant>,
     pub(crate) doubts: Doubts,

@@ -17,7 +17,7 @@ pub(crate) struct Report {
     /// Whether the node has decided to merge its disk.
     #[prost(bool, tag = "3")]
     pub(crate) has_loaded: bool,
-    /// The number of pairs that the node has rejected since it started.
+    /// The number of pairs in pages that the node has rejected since it started.
     #[prost(uint64, tag = "4")]
     pub(crate) rejected: u64,
     /// The id of the copy's run. `None` before release 0.1.4.

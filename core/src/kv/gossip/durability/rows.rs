@@ -92,10 +92,9 @@ impl GossipStore {
         ledger.latest_loaded = ledger.latest_loaded.max(delete.secs()).max(pair.added.horizon_secs);
     }
 
-    /// Returns the number of pairs that were not merged, for any reason.
-    pub(crate) const fn rejected(&self) -> u64 {
-        let stats = &self.stats;
-        stats.dropped + stats.invalid_value + stats.panicked + stats.quarantined
+    /// Returns the number of pairs in pages that were not merged.
+    pub(crate) fn rejected(&self) -> u64 {
+        self.contents.lock().rejected
     }
 
     /// Marks all keys of a scope as changed.

@@ -12,8 +12,10 @@ pub(crate) enum Source {
     Broadcast,
     Repair,
     PushPull,
-    /// The state of a join, or a page of a transfer.
-    Bulk,
+    /// The push/pull of a join.
+    Join,
+    /// A page of a transfer.
+    Page,
     /// A response of an older member from which this node catches up.
     Fetch,
     Disk {
@@ -26,7 +28,7 @@ impl Source {
     pub(super) const fn origin(self) -> Origin {
         match self {
             Self::Broadcast | Self::Repair | Self::PushPull => Origin::PEER,
-            Self::Bulk | Self::Fetch => Origin::PEER.quiet(),
+            Self::Join | Self::Page | Self::Fetch => Origin::PEER.quiet(),
             Self::Disk { has_lower_limits } => Origin { is_trusted: !has_lower_limits, ..Origin::PEER.quiet() },
         }
     }
@@ -35,7 +37,7 @@ impl Source {
         match self {
             Self::Broadcast => MessageWay::Broadcast,
             Self::Repair | Self::Fetch => MessageWay::Repair,
-            Self::PushPull | Self::Bulk | Self::Disk { .. } => MessageWay::PushPull,
+            Self::PushPull | Self::Join | Self::Page | Self::Disk { .. } => MessageWay::PushPull,
         }
     }
 }
@@ -46,10 +48,10 @@ pub(crate) enum Outcome {
     /// The key has kept its version.
     Unchanged,
     Changed,
-    /// The pair, or a part of it, was dropped.
-    Exceeds(Limit),
     /// [Admission](crate::kv::admission) has objected to some entries.
     Refused,
+    /// The pair, or a part of it, was dropped.
+    Exceeds(Limit),
 }
 
 /// A limit of the store.

@@ -9,7 +9,7 @@ use crate::clock::Now;
 use crate::cold::ColdSort as _;
 use crate::kv::codec::Route;
 use crate::kv::gossip::merge::keyless::with_keyless;
-use crate::kv::gossip::merge::outcome::Source;
+use crate::kv::gossip::merge::outcome::{Outcome, Rejection, Source};
 use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::{GossipStore, LeftOut, LocalState};
 use crate::kv::pair::{ExtendedPair, STATE_FRAME, StatePairs, append_state, read_state};
@@ -22,10 +22,10 @@ pub struct IncomingState {
 }
 
 impl IncomingState {
-    /// Returns `true` if the state was received as part of a join.
+    /// Returns `true` if the state was received as part of a join or a transfer.
     #[must_use]
     pub fn is_join(&self) -> bool {
-        self.source == Source::Bulk
+        self.source != Source::PushPull
     }
 }
 
@@ -35,7 +35,7 @@ impl GossipStore {
     pub fn begin_state(&mut self, bytes: Bytes, join: bool) -> IncomingState {
         self.stats.states += 1;
         self.stats.state_bytes += bytes.len() as u64;
-        let source = if join { Source::Bulk } else { Source::PushPull };
+        let source = if join { Source::Join } else { Source::PushPull };
         IncomingState { pairs: read_state(bytes, self.config.max_keys_with_reserve()), source }
     }
 
@@ -44,18 +44,20 @@ impl GossipStore {
     #[must_use]
     pub const fn begin_page(pairs: Bytes) -> IncomingState {
         // Keys beyond `max_keys` are read too, so that they are reported as dropped.
-        IncomingState { pairs: read_state(pairs, usize::MAX), source: Source::Bulk }
+        IncomingState { pairs: read_state(pairs, usize::MAX), source: Source::Page }
     }
 
     /// Merges the next pair, or returns `false` if none is left. The store may be used freely between calls.
     pub fn merge_next(&mut self, now: Now, state: &mut IncomingState) -> bool {
-        let pair = state.pairs.extended().next();
-        let some = pair.is_some();
-        if let Some(pair) = pair {
-            let _ = self.merge_pair(now, pair.as_ref().ok(), state.source);
-        }
-        self.contents.lock().stats = self.stats;
-        some
+        let result = state.pairs.extended().next().map(|pair| self.merge_pair(now, pair.as_ref().ok(), state.source));
+        let is_missing = matches!(
+            result,
+            Some(Ok(Outcome::Exceeds(_)) | Err(Rejection::Value | Rejection::Panicked | Rejection::Quarantined))
+        );
+        let mut contents = self.contents.lock();
+        contents.rejected += u64::from(is_missing && state.source == Source::Page);
+        contents.stats = self.stats;
+        result.is_some()
     }
 
     /// Returns the user state for a push/pull, including deleted keys and tombstones. See

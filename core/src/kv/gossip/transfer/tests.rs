@@ -260,6 +260,22 @@ fn an_export_succeeds_while_the_deleted_keys_of_a_member_expire() {
 }
 
 #[test]
+fn only_a_rejection_in_a_page_makes_a_transfer_incomplete() {
+    let mut fleet = sources(1, 1);
+    let now = fleet.now;
+    let store = &mut fleet.members[0].store;
+    let mut pair = store.shared_pair(&store.list(PREFIX)[0]).unwrap();
+    pair.pair.value = Bytes::from_static(b"damaged");
+    store.handle(now, crate::kv::gossip::Input::UserMessage(pair.to_bytes()));
+    assert_eq!((store.stats.invalid_value, store.rejected()), (1, 0));
+
+    let mut page = bytes::BytesMut::new();
+    crate::kv::pair::append_state(&mut page, &pair.to_bytes());
+    store.merge_next(now, &mut GossipStore::begin_page(page.freeze()));
+    assert_eq!(store.rejected(), 1);
+}
+
+#[test]
 fn an_export_fails_while_a_member_keeps_restarting_even_with_as_many_keys() {
     let mut fleet = sources(1, 3);
     fleet.pass(10 * SECOND);
