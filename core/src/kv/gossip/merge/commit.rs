@@ -204,7 +204,7 @@ impl GossipStore {
         let packed = Packed::received(codec.route.clone(), &pair.value, version, liveness, horizon);
         let slot = Slot::packed(Arc::from(pair.key.as_str()), packed);
         self.install(now, &slot, origin, None, false);
-        self.update_digest(slot.name(), Some(&slot));
+        self.update_digest(slot.name(), Some(slot.clone()));
         self.compare_soon(now.mono);
         Ok(true)
     }

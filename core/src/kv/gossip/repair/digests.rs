@@ -141,9 +141,8 @@ impl Digests {
         self.changed.pop_first()
     }
 
-    /// Sets the digest of a whole value, or clears it if `digest` is 0.
-    pub(crate) fn set(&mut self, table: &mut KeyTable, key: &Arc<str>, digest: u64) {
-        let old = table.replace_digest(key, digest);
+    /// Moves a key from its `old` digest to a new one. 0 stands for no digest.
+    pub(crate) fn reindex(&mut self, key: &Arc<str>, old: u64, digest: u64) {
         if old == digest {
             return;
         }

@@ -30,7 +30,7 @@ impl GossipStore {
         let mut room = MAX_DIGEST_BYTES;
         while let Some(key) = self.digests.next_changed() {
             let slot = self.contents.slot(&key);
-            match room.checked_sub(self.update_digest(&key, slot.as_ref())) {
+            match room.checked_sub(self.update_digest(&key, slot)) {
                 Some(left) => room = left,
                 None => return false,
             }
@@ -39,10 +39,11 @@ impl GossipStore {
     }
 
     /// Computes the digest of a key whose current version is `slot`. Returns the bytes that count towards the budget.
-    pub(crate) fn update_digest(&mut self, key: &Arc<str>, slot: Option<&Slot>) -> usize {
-        let parts = [slot.and_then(|slot| self.stored_digest(slot)), self.keyless_digest(key)];
+    pub(crate) fn update_digest(&mut self, key: &Arc<str>, mut slot: Option<Slot>) -> usize {
+        let parts = [slot.as_mut().and_then(|slot| self.stored_digest(slot)), self.keyless_digest(key)];
         let digest = parts.iter().flatten().map(|part| part.digest).fold(0, u64::wrapping_add);
-        self.digests.set(&mut self.contents.lock().entries, key, digest);
+        let old = self.contents.lock().entries.replace_digest(key, slot.as_ref(), digest);
+        self.digests.reindex(key, old, digest);
         parts.iter().flatten().map(|part| part.hashed_bytes.max(MIN_KEY_BYTES)).sum()
     }
 
@@ -51,7 +52,7 @@ impl GossipStore {
         self.digests.current(&self.contents.lock().entries, key)
     }
 
-    fn stored_digest(&self, slot: &Slot) -> Option<PartDigest> {
+    fn stored_digest(&self, slot: &mut Slot) -> Option<PartDigest> {
         let bytes = self.compared_bytes(slot)?;
         let digest = digest_of([slot.name().as_bytes(), slot.route().id.as_bytes(), &bytes]) as u64;
         // A node that missed a recreation with equal content must learn of it, or its writes would be discarded.
@@ -67,8 +68,9 @@ impl GossipStore {
     }
 
     /// Returns the bytes that stand for a key, or `None` if it has no digest. Removals count only while the removal
-    /// window is in force, because nodes otherwise expire them at different times.
-    fn compared_bytes(&self, slot: &Slot) -> Option<Bytes> {
+    /// window is in force, because nodes otherwise expire them at different times. Keeps `slot` current if it
+    /// caches the encoding.
+    fn compared_bytes(&self, slot: &mut Slot) -> Option<Bytes> {
         let has_earlier = self.is_beside_earlier_version();
         if let Some(bytes) = slot.packed_without_removals().filter(|_| !has_earlier) {
             return Some(bytes);
@@ -85,7 +87,8 @@ impl GossipStore {
             false => stored.value.without_tombstones(None),
         };
         if left_out == 0 && stored.retained.is_empty() && !has_earlier {
-            return Some(self.contents.with_encoding(slot.clone())?.encoded()?.value);
+            *slot = self.contents.with_encoding(slot.clone())?;
+            return Some(slot.encoded()?.value);
         }
         beside_earlier_releases(has_earlier, || stored.codec.encode(&compared)).ok().map(Bytes::from)
     }

@@ -76,7 +76,7 @@ impl KeyTable {
     pub(crate) fn remove(&mut self, key: &str) -> Option<Slot> {
         let old = self.current.take(key).or_else(|| self.old_deletes.take(key))?;
         self.count(&old, Total::minus);
-        self.replace_digest(old.name(), old.digest());
+        self.replace_digest(old.name(), None, old.digest());
         Some(old)
     }
 
@@ -85,9 +85,9 @@ impl KeyTable {
         self.get(key).map_or_else(|| self.other_digests.get(key).copied().unwrap_or(0), Slot::digest)
     }
 
-    /// Sets a key's [digest](Self::digest), and returns the earlier one.
-    pub(crate) fn replace_digest(&mut self, key: &Arc<str>, digest: u64) -> u64 {
-        let Some(slot) = self.get(key).cloned() else {
+    /// Sets a key's [digest](Self::digest), and returns the earlier one. `slot` is the key's current slot.
+    pub(crate) fn replace_digest(&mut self, key: &Arc<str>, slot: Option<&Slot>, digest: u64) -> u64 {
+        let Some(slot) = slot else {
             let old = match digest {
                 0 => self.other_digests.remove(key),
                 _ => self.other_digests.insert(key.clone(), digest),
@@ -96,7 +96,7 @@ impl KeyTable {
         };
         let old = slot.digest();
         slot.set_digest(digest);
-        self.count(&slot, |total, new| total.plus(new).minus(Total::of_key(old)));
+        self.count(slot, |total, new| total.plus(new).minus(Total::of_key(old)));
         old
     }
 
