@@ -41,6 +41,10 @@ pub const MAX_USER_QUEUE_BYTES: usize = 64 << 20;
 /// memberlist sends it 4 to 8 times in clusters of under a hundred members.
 pub(crate) const MIN_TRANSMITS: u32 = 12;
 
+/// The length above which a message between Annulus nodes is streamed, even if a packet over TCP could hold it. Packets
+/// are retransmitted, and large ones would crowd out probes and confirmations.
+pub(super) const MAX_IN_PACKET: usize = 16 << 10;
+
 /// Maximum oversized broadcasts streamed per member and round. Each needs a connection.
 const MAX_STREAMS_PER_TARGET: usize = 2;
 
@@ -135,8 +139,8 @@ struct UserQueues {
 }
 
 impl UserQueues {
-    fn new() -> Self {
-        Self { local: TransmitQueue::new(), relayed: TransmitQueue::new() }
+    fn streaming_above(len: usize) -> Self {
+        Self { local: TransmitQueue::streaming_above(len), relayed: TransmitQueue::streaming_above(len) }
     }
 
     fn len(&self) -> usize {
@@ -173,8 +177,8 @@ impl Broadcasts {
     pub(crate) fn new() -> Self {
         Self {
             members: TransmitQueue::new(),
-            to_all: UserQueues::new(),
-            to_annulus: UserQueues::new(),
+            to_all: UserQueues::streaming_above(usize::MAX),
+            to_annulus: UserQueues::streaming_above(MAX_IN_PACKET),
             beats: BeatQueue::default(),
             full_beats: TransmitQueue::new(),
             user_first: false,
@@ -246,7 +250,7 @@ impl Broadcasts {
     /// Clears the queues that have no recipients left.
     pub(crate) fn clear_without_recipients(&mut self, audience: Audience) {
         if !audience.own_types && self.to_annulus.len() > 0 {
-            self.to_annulus = UserQueues::new();
+            self.to_annulus = UserQueues::streaming_above(MAX_IN_PACKET);
         }
         if !audience.others && self.full_beats.len() > 0 {
             self.full_beats = TransmitQueue::new();

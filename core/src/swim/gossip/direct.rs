@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::broadcasts::MAX_IN_PACKET;
 use crate::swim::shared::Shared;
 use crate::swim::zones::Traffic;
 use crate::wire::message::{MemberState, Message, NodeName};
@@ -30,7 +31,7 @@ pub(in crate::swim) fn send_user(to: &NodeName, messages: Vec<Bytes>, shared: &m
     let mut size = COMPOUND_HEADER;
     for bytes in messages {
         // The encoding adds a type byte.
-        if bytes.len() >= budget {
+        if bytes.len() >= budget.min(MAX_IN_PACKET) {
             shared.stream_user(to, bytes);
             continue;
         }

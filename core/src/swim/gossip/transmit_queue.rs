@@ -99,6 +99,8 @@ pub(crate) struct TransmitQueue<T: Broadcast> {
     next_id: u64,
     /// The length of the longest message since the queue was last empty.
     longest: usize,
+    /// Longer messages are streamed, however large a packet may be.
+    max_in_packet: usize,
     /// Sum of the lengths of all messages, in bytes.
     pub(crate) waiting: usize,
     /// Approximate memory use, in bytes.
@@ -107,7 +109,12 @@ pub(crate) struct TransmitQueue<T: Broadcast> {
 
 impl<T: Broadcast> TransmitQueue<T> {
     pub(crate) fn new() -> Self {
+        Self::streaming_above(usize::MAX)
+    }
+
+    pub(crate) fn streaming_above(max_in_packet: usize) -> Self {
         Self {
+            max_in_packet,
             order: BTreeSet::new(),
             slots: BTreeMap::new(),
             newest: BTreeMap::new(),
@@ -260,9 +267,10 @@ impl<T: Broadcast> TransmitQueue<T> {
         let mut taken = Vec::new();
         let mut tier = 0;
         while let Some(room) = left.checked_sub(overhead) {
-            match self.order.range(Rank::new(tier, room, u64::MAX)..).next().copied() {
+            let fits = room.min(self.max_in_packet);
+            match self.order.range(Rank::new(tier, fits, u64::MAX)..).next().copied() {
                 // Nothing fits in the earlier tiers.
-                Some(rank) if rank.len() > room => tier = rank.transmits,
+                Some(rank) if rank.len() > fits => tier = rank.transmits,
                 Some(rank) if self.is_outdated(rank) => self.rebuild(rank),
                 Some(rank) => {
                     self.order.remove(&rank);
@@ -286,6 +294,7 @@ impl<T: Broadcast> TransmitQueue<T> {
         is_everyone: impl Fn(&[SocketAddr]) -> bool,
     ) -> Vec<Oversized> {
         let mut messages = Vec::new();
+        let size = size.min(self.max_in_packet);
         if self.longest <= size || targets.clone().next().is_none() {
             return messages;
         }

@@ -93,6 +93,21 @@ fn an_oversized_write_is_streamed_once_to_each_peer() {
 }
 
 #[test]
+fn a_large_value_for_annulus_is_streamed_even_if_a_packet_could_hold_it() {
+    let now = Now::read();
+    let mut shared = fixture::with_annulus(now, 3, 3);
+    shared.config.packet_budget = 10 << 20;
+    let payload = Bytes::from(vec![1; 100_000]);
+    send_user(&"n2".into(), vec![payload.clone()], &mut shared);
+    shared.broadcast_user(UserBroadcast { payload, annulus_only: true, ..user("key", &["a"], 1, 0) });
+    gossip_writes(now.mono, 1, &mut shared);
+
+    let outputs = fixture::outputs(&mut shared);
+    assert_eq!(outputs.iter().filter(|output| matches!(output, Output::OpenStream { .. })).count(), 3);
+    assert_eq!(shared.broadcasts.own_len(), 0);
+}
+
+#[test]
 fn messages_for_one_member_share_packets() {
     let mut shared = fixture::shared(Now::read(), 2);
     send_user(&"n2".into(), (0..WRITES).map(|key| Bytes::from(vec![key; 200])).collect(), &mut shared);
