@@ -137,6 +137,8 @@ impl ShardingBuilder {
     /// starts again after a second. Shards begin to arrive about a second after this call, or after five if the node is
     /// alone in gossip and has no leases; see [`ShardRouter::settled`].
     ///
+    /// If you drop the future, the node leaves the table, and you can start it again.
+    ///
     /// # Errors
     /// Returns [`ShardingError`] if a setting is invalid or conflicts with the other instances.
     pub async fn start<F>(
@@ -202,9 +204,12 @@ impl ShardingBuilder {
     pub(super) async fn register(self, runs_shards: bool) -> Result<(ShardRouter, Driver), ShardingError> {
         let invalid = |(setting, reason)| ShardingError::Invalid { table: self.name.clone(), setting, reason };
         self.validate(runs_shards).map_err(invalid)?;
+        let (registry, ring) = self.ring.sharding();
+        if let Some(abandoned) = registry.abandoned_table(&ring.name, &self.name) {
+            abandoned.left().await;
+        }
         #[cfg(feature = "messages")]
         let listener = self.open_port(runs_shards).await.map_err(invalid)?;
-        let (registry, ring) = self.ring.sharding();
         let leases = self.leases.clone().filter(|_| runs_shards);
         let lease = leases.as_ref().map(|(_, duration)| *duration);
         let stores = leases.map(|(store, duration)| store.open(registry, self.shards, duration / 4)).transpose();
@@ -292,6 +297,7 @@ impl ShardingBuilder {
 /// leaves the table and returns an error.
 pub(super) async fn checked(router: ShardRouter) -> Result<ShardRouter, ShardingError> {
     let table = &router.table;
+    let mut start = UnfinishedStart(Some(table.clone()));
     let check = || {
         let summary = table.summary.borrow();
         (summary.checked || summary.refusal.is_some()).then(|| summary.refusal.clone())
@@ -303,7 +309,21 @@ pub(super) async fn checked(router: ShardRouter) -> Result<ShardRouter, Sharding
             Err(ShardingError::Refused { table: table.name.clone(), reason })
         }
         Ok(None) => Err(ShardingError::Closed),
-        Ok(Some(None)) | Err(_) => Ok(router),
+        Ok(Some(None)) | Err(_) => {
+            start.0.take();
+            Ok(router)
+        }
+    }
+}
+
+/// Leaves a table whose start does not return a handle.
+struct UnfinishedStart(Option<Arc<Table>>);
+
+impl Drop for UnfinishedStart {
+    fn drop(&mut self) {
+        if let Some(table) = &self.0 {
+            table.abandon();
+        }
     }
 }
 

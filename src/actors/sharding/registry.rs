@@ -66,6 +66,12 @@ impl Registry {
         self.state.lock().tables.clone()
     }
 
+    /// Returns the table of this name if its start was dropped or refused. The node may still be leaving it.
+    pub(crate) fn abandoned_table(&self, ring: &str, name: &str) -> Option<Arc<Table>> {
+        let table = self.tables().into_iter().find(|table| *table.ring.name == *ring && table.name == name);
+        table.filter(|table| table.is_abandoned.load(Ordering::Relaxed))
+    }
+
     /// Adds a table. It replaces a table of the same name that this node has left.
     pub(crate) fn add(&self, table: Arc<Table>) -> Result<(), NotAdded> {
         let mut state = self.state.lock();

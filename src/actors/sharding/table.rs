@@ -108,6 +108,7 @@ pub(crate) struct Table {
     inputs: Mutex<Vec<Input>>,
     wake: Arc<Notify>,
     is_fed: AtomicBool,
+    pub(super) is_abandoned: AtomicBool,
 }
 
 impl Table {
@@ -153,6 +154,7 @@ impl Table {
             inputs: Mutex::default(),
             wake: registry.wake.clone(),
             is_fed: AtomicBool::new(false),
+            is_abandoned: AtomicBool::new(false),
         };
         (Arc::new(table), tickets)
     }
@@ -187,6 +189,12 @@ impl Table {
             self.inputs.lock().push(input);
             self.wake.notify_one();
         }
+    }
+
+    /// Leaves the table, because the application has no handle to it.
+    pub(crate) fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::Relaxed);
+        self.send(Input::Leave);
     }
 
     /// Waits until `check` returns a value. Returns `None` if the table ends first.

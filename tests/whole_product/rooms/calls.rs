@@ -2,6 +2,7 @@
 
 use annulus::sharding::{MessageErrorKind, OwnedShard, Sharding};
 use annulus::testing::{Cluster, RING};
+use futures_util::FutureExt as _;
 use tokio::time::sleep;
 
 use super::episodes::{farewells, large_messages, local_only_types, mutual_asks};
@@ -195,4 +196,20 @@ fn metrics_show_messages_errors_mailboxes_and_states() {
     assert_eq!(sum("annulus_shard_messages_total", "table=\"rooms\""), 4);
     assert_eq!(sum("annulus_shard_mailbox_messages", &label), 0);
     assert_eq!(sum("annulus_shard_state_bytes", &label) / 1000, 50);
+}
+
+#[test]
+fn a_dropped_start_runs_no_shard_and_can_be_repeated_at_once() {
+    let cluster = Cluster::new(1);
+    let ring = cluster.node(0).ring(RING).unwrap();
+    let start =
+        || Sharding::builder(&ring, "jobs", 8).start(|shard: OwnedShard| async move { drop(shard.stopping().await) });
+    cluster.run(async { assert!(start().now_or_never().is_none()) });
+    cluster.advance(20 * SECOND);
+    assert!(cluster.node(0).shard_tables().iter().all(|table| table.status().counters.started == 0));
+
+    cluster.run(async {
+        assert!(start().now_or_never().is_none());
+        start().await.unwrap().settled().await.unwrap();
+    });
 }
