@@ -12,6 +12,7 @@
 //! | `roster` | which participants are live, whether they agree, and whether this node is in a minority |
 //! | `leases` | which session may run a shard, with which epoch, and in which store |
 //! | `machine` | when to start, stop and cancel a shard, and what to publish |
+//! | `shedder` | which asks an overloaded shard refuses |
 //!
 //! Time is a [`Duration`](std::time::Duration) since an arbitrary origin, on a clock that keeps running while the
 //! machine is suspended. Wall clocks only order an operator's pauses of balancing.
@@ -26,6 +27,7 @@ mod machine;
 mod placement;
 mod roster;
 mod rules;
+mod shedder;
 mod status;
 mod table;
 pub mod transfer;
@@ -39,6 +41,7 @@ pub use self::machine::{Endpoint, Sample, StuckPolicy};
 pub use self::machine::{LOSS_REPORTED_FOR, Search, SharedLoss, Source, State};
 pub use self::placement::{MAX_SHARDS, place, shard_of_key};
 pub use self::roster::{Pulse, RingView};
+pub use self::shedder::Shedder;
 pub use self::status::{BalancingStatus, InstanceShards, ShardState, ShardStatus, ShardingCounters, ShardingStatus};
 pub use self::table::{Peer, ShardTable};
 

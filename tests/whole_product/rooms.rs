@@ -13,6 +13,7 @@ mod episodes;
 mod fleet;
 mod oracle;
 mod room;
+mod shedding;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;

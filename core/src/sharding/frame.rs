@@ -35,7 +35,7 @@ pub enum MessageErrorKind {
     Encoding = 3,
     /// The encoded message exceeds 1 MiB.
     TooLarge = 4,
-    /// A queue on the way to the handler is full.
+    /// A queue on the way to the handler is full, or the shard is overloaded and cannot answer the ask in time.
     Full = 5,
     /// The owner accepts no messages. It runs an older release, or has registered no handler.
     Unsupported = 6,

@@ -61,6 +61,7 @@ pub(crate) struct Fault {
 impl Fault {
     const IN_TRANSIT: Self = Self::fixed(Kind::Unavailable, "no instance served the shard before the deadline");
     const EXPIRED: Self = Self::fixed(Kind::Unavailable, "the deadline passed while the message was queued");
+    const SHED: Self = Self::fixed(Kind::Full, "the shard is overloaded and cannot answer by the deadline; send less");
     const TIMEOUT: Self = Self::fixed(Kind::Timeout, "no reply arrived by the deadline");
     const NO_REPLY: Self = Self::fixed(Kind::Interrupted, "the shard ended while it was handling the message");
     const CLOSED: Self = Self::fixed(Kind::Closed, "the node or the table's runtime has ended");

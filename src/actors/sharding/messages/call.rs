@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::deferred::Tell;
-use super::handler::{Caller, Handler, ShardMessage, encode};
+use super::handler::{Caller, Handler, ShardMessage, Unhandled, encode};
 use super::link::Outgoing;
 use super::mailbox::Mailbox;
 use super::portable::{DECODING_ADVICE, round_trip};
@@ -52,7 +52,8 @@ pub(crate) async fn ask<M: ShardMessage>(
                     handler.check.run(table, M::NAME, &result, "reply");
                     return Ok(result);
                 }
-                Err(unhandled) => message = unhandled,
+                Err(Unhandled::SentBack(unhandled)) => message = unhandled,
+                Err(Unhandled::Shed) => return Err(Fault::SHED),
             }
         }
         let request = call.prepare(Verb::ASK, &message)?;
@@ -85,7 +86,7 @@ pub(crate) async fn tell<M: ShardMessage>(table: &Arc<Table>, shard: u32, mut me
             let bytes = encode(&message, "message")?.len();
             handler.check.run(table, M::NAME, &message, "message");
             let job = |message| handler.job(message, None, table.local_span(shard, Verb::TELL, M::NAME));
-            match mailbox.post(message, bytes, call.depth, job) {
+            match mailbox.post(message, bytes, call.depth, None, job) {
                 Ok(_) => return Ok(()),
                 Err(rejected) => message = for_retry(rejected)?,
             }
@@ -129,20 +130,24 @@ async fn ask_locally<M: ShardMessage>(
     mailbox: &Mailbox,
     handler: &Handler<M>,
     message: M,
-) -> Result<Result<M::Result, M>, Fault> {
+) -> Result<Result<M::Result, Unhandled<M>>, Fault> {
     let (sender, mut reply) = oneshot::channel();
     let span = || call.table.local_span(call.shard, Verb::ASK, M::NAME);
-    let job = |message| handler.job(message, Some(Caller::Local(sender)), span());
-    let mut posted = match mailbox.post(message, size_of::<M>(), call.depth, job) {
+    let job = |message| handler.job(message, Some(Caller::Local { sender, deadline: call.deadline }), span());
+    let mut posted = match mailbox.post(message, size_of::<M>(), call.depth, Some(call.deadline), job) {
         Ok(id) => Posted { mailbox, id: Some(id) },
-        Err(rejected) => return for_retry(rejected).map(Err),
+        Err(rejected) => return for_retry(rejected).map(Unhandled::SentBack).map(Err),
     };
     // An owner on this thread usually replies during this pause, and the call then needs no timer.
     requeue().await;
     let result = match reply.try_recv() {
         Err(oneshot::error::TryRecvError::Empty) => match timeout_at(call.deadline, reply).await {
             Ok(result) => result.ok(),
-            Err(_) => return Err(if posted.withdraw() { Fault::EXPIRED } else { Fault::TIMEOUT }),
+            Err(_) if posted.withdraw() => {
+                mailbox.record_missed_deadline();
+                return Err(Fault::EXPIRED);
+            }
+            Err(_) => return Err(Fault::TIMEOUT),
         },
         result => result.ok(),
     };

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::panic::catch_unwind;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::Message;
 use annulus_core::sharding::frame::{MAX_MESSAGE, MAX_NAME, Request, RequestId, Verb, from_payload, to_payload};
@@ -13,6 +14,7 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 
 use super::mailbox::Mailbox;
@@ -79,10 +81,12 @@ impl<M: ShardMessage> AnyHandler for Handler<M> {
         let message = catch_unwind(|| from_payload::<M>(request.payload))
             .unwrap_or_else(|_| Err("its Deserialize implementation panicked".to_owned()))
             .map_err(|error| Fault::new(Kind::Encoding, format!("the owner cannot decode the message: {error}")))?;
-        let caller = || (request.verb == Verb::ASK).then(|| Caller::Remote(Responder::new(outbox, request)));
+        let deadline =
+            (request.verb == Verb::ASK).then(|| Instant::now() + Duration::from_millis(request.timeout_ms.into()));
+        let caller = || deadline.map(|deadline| Caller::Remote(Responder::new(outbox, request.id, deadline)));
         let depth = RequestId::decode(request.id).depth;
         let job = |message| self.job(message, caller(), span(M::NAME));
-        let posted = mailbox.post(message, request.payload.len(), depth, job);
+        let posted = mailbox.post(message, request.payload.len(), depth, deadline, job);
         posted.map(drop).map_err(|(_, fault)| fault)
     }
 }
@@ -141,15 +145,21 @@ pub(super) fn encode(value: &impl Serialize, noun: &str) -> Result<Vec<u8>, Faul
 
 /// The sender of an ask.
 pub(super) enum Caller<M: ShardMessage> {
-    /// Receives the result, or the message if it was not handled.
-    Local(oneshot::Sender<Result<M::Result, M>>),
+    Local { sender: oneshot::Sender<Result<M::Result, Unhandled<M>>>, deadline: Instant },
     Remote(Responder),
+}
+
+/// The fate of a local ask that did not reach its handler.
+pub(super) enum Unhandled<M> {
+    /// The caller may send the message again.
+    SentBack(M),
+    Shed,
 }
 
 impl<M: ShardMessage> Caller<M> {
     fn reply(self, result: M::Result) {
         match self {
-            Self::Local(sender) => drop(sender.send(Ok(result))),
+            Self::Local { sender, .. } => drop(sender.send(Ok(result))),
             Self::Remote(responder) => {
                 let encoded = encode(&result, "reply").map_err(|fault| Fault { kind: Kind::BadReply, ..fault });
                 responder.respond(encoded.as_deref());
@@ -161,11 +171,17 @@ impl<M: ShardMessage> Caller<M> {
 /// A queued message of any type.
 pub(super) trait Job: Send {
     /// Calls the handler. If the result is not ready, returns a future that waits for it and replies.
-    fn run(self: Box<Self>, target: Target<'_>) -> Option<BoxFuture<'static, ()>>;
+    fn run(self: Box<Self>, target: Target<'_>, mailbox: &Mailbox) -> Option<BoxFuture<'static, ()>>;
 
     fn name(&self) -> &'static str;
 
     fn has_caller(&self) -> bool;
+
+    /// Returns the deadline of an ask.
+    fn deadline(&self) -> Option<Instant>;
+
+    /// Refuses an ask, because the shard is overloaded.
+    fn shed(self: Box<Self>);
 
     /// Lets the caller send the message to the shard's next run.
     fn send_back(self: Box<Self>);
@@ -179,10 +195,10 @@ struct TypedJob<M: ShardMessage> {
 }
 
 impl<M: ShardMessage> Job for TypedJob<M> {
-    fn run(self: Box<Self>, target: Target<'_>) -> Option<BoxFuture<'static, ()>> {
+    fn run(self: Box<Self>, target: Target<'_>, mailbox: &Mailbox) -> Option<BoxFuture<'static, ()>> {
         let Self { handler, message, caller, span } = *self;
         let caller = match caller {
-            Some(Caller::Remote(responder)) => Some(Caller::Remote(responder.admit()?)),
+            Some(Caller::Remote(responder)) => Some(Caller::Remote(responder.admit(mailbox)?)),
             other => other,
         };
         let reply = move |result: Option<M::Result>| {
@@ -205,9 +221,24 @@ impl<M: ShardMessage> Job for TypedJob<M> {
         self.caller.is_some()
     }
 
+    fn deadline(&self) -> Option<Instant> {
+        match self.caller.as_ref()? {
+            Caller::Local { deadline, .. } => Some(*deadline),
+            Caller::Remote(responder) => Some(responder.deadline),
+        }
+    }
+
+    fn shed(self: Box<Self>) {
+        match self.caller {
+            Some(Caller::Local { sender, .. }) => drop(sender.send(Err(Unhandled::Shed))),
+            Some(Caller::Remote(responder)) => responder.respond(Err(&Fault::SHED)),
+            None => {}
+        }
+    }
+
     fn send_back(self: Box<Self>) {
         match self.caller {
-            Some(Caller::Local(sender)) => drop(sender.send(Err(self.message))),
+            Some(Caller::Local { sender, .. }) => drop(sender.send(Err(Unhandled::SentBack(self.message)))),
             Some(Caller::Remote(responder)) => responder.respond(Err(&Fault::IN_TRANSIT)),
             None => {}
         }

@@ -84,7 +84,7 @@ impl Inbox {
         self.run.meter.messages.fetch_add(1, Ordering::Relaxed);
 
         handling.set();
-        match job.run(target) {
+        match job.run(target, &self.mailbox) {
             Some(handler) => {
                 self.mailbox.hold(bytes, handling.depth);
                 self.unfinished_tells += usize::from(handling.is_tell);

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Waker};
 
-use parking_lot::Mutex;
+use annulus_core::sharding::Shedder;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
 
 use super::handler::Job;
 use super::scope::Handling;
@@ -37,12 +39,48 @@ struct State {
     /// The size of the queued and the unfinished messages.
     bytes: usize,
     receiver: Option<Waker>,
+    /// Set while the shard is overloaded.
+    shedder: Option<Shedder>,
+    /// The id of the latest ask that found the overloaded shard idle.
+    exempt: u64,
 }
 
 impl State {
     fn has_shallower_than(&self, depth: u8) -> bool {
         self.unfinished_by_depth.range(..depth).any(|(_, count)| *count > 0)
             || self.queue.iter().any(|queued| queued.depth < depth)
+    }
+
+    /// Returns `true` if the next message must be refused, because it cannot meet this deadline.
+    #[cold]
+    fn sheds(&mut self, deadline: Instant) -> bool {
+        let Some(shedder) = &mut self.shedder else { return false };
+        if self.queue.is_empty() && !shedder.is_busy() {
+            self.exempt = self.last_id + 1;
+            return false;
+        }
+        !shedder.admits(Instant::now().into_std(), self.queue.len(), deadline.into_std())
+    }
+
+    /// Removes the first asks while they cannot meet their deadlines. The shard must be about to take a message.
+    fn take_late_asks(&mut self) -> Vec<Queued> {
+        let Some(shedder) = &mut self.shedder else { return Vec::new() };
+        let now = Instant::now().into_std();
+        shedder.record_ready(now);
+        let is_late = |queued: &&Queued| {
+            let deadline = queued.job.deadline().filter(|_| queued.id != self.exempt);
+            deadline.is_some_and(|deadline| !shedder.admits(now, 0, deadline.into_std()))
+        };
+        let count = self.queue.iter().take_while(is_late).count();
+        let late: Vec<_> = self.queue.drain(..count).collect();
+        self.bytes -= late.iter().map(|queued| queued.bytes).sum::<usize>();
+
+        if !self.queue.is_empty() {
+            shedder.record_start(now);
+        } else if shedder.is_calm(now) {
+            self.shedder = None;
+        }
+        late
     }
 }
 
@@ -78,11 +116,13 @@ impl Mailbox {
     }
 
     /// Queues the job that `pack` makes of a message, and returns its id. Returns the message if it is not admitted.
+    /// Only an ask has a deadline.
     pub(super) fn post<M>(
         &self,
         message: M,
         bytes: usize,
         depth: u8,
+        deadline: Option<Instant>,
         pack: impl FnOnce(M) -> Box<dyn Job>,
     ) -> Result<u64, (M, Fault)> {
         let mut state = self.state.lock();
@@ -96,13 +136,16 @@ impl Mailbox {
                 Fault::fixed(Kind::Full, "the shard's mailbox is full; send less, or raise max_queued"),
             ));
         }
+        if state.shedder.is_some() && deadline.is_some_and(|deadline| state.sheds(deadline)) {
+            return Err((message, Fault::SHED));
+        }
         state.last_id += 1;
         state.bytes += bytes;
         let id = state.last_id;
         let receiver = state.receiver.take();
         let job = pack(message);
         // No caller waits for the handler of a tell, so its depth matters only for ending a drain.
-        let depth = if job.has_caller() || state.is_draining { depth } else { 0 };
+        let depth = if deadline.is_some() || state.is_draining { depth } else { 0 };
         state.queue.push_back(Queued { id, depth, bytes, job });
         drop(state);
         if let Some(receiver) = receiver {
@@ -118,9 +161,25 @@ impl Mailbox {
         state.queue.remove(index).inspect(|queued| state.bytes -= queued.bytes)
     }
 
+    /// Begins to shed load, because an ask has expired in the queue.
+    #[cold]
+    pub(super) fn record_missed_deadline(&self) {
+        self.state.lock().shedder.get_or_insert_with(|| Shedder::new(Instant::now().into_std()));
+    }
+
+    #[cold]
+    fn shed_late_asks(state: &mut MutexGuard<'_, State>) {
+        let late = state.take_late_asks();
+        // Dropping a message runs the application's code.
+        MutexGuard::unlocked(state, || late.into_iter().for_each(|queued| queued.job.shed()));
+    }
+
     /// Returns the oldest message. If there is none, the task is woken when one arrives.
     pub(super) fn pop(&self, cx: &Context<'_>) -> Option<Queued> {
         let mut state = self.state.lock();
+        if state.shedder.is_some() {
+            Self::shed_late_asks(&mut state);
+        }
         let queued = state.queue.pop_front();
         match &queued {
             Some(queued) => {

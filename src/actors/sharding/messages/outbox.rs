@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 use std::task::{Context, Waker};
-use std::time::Duration;
 
-use annulus_core::sharding::frame::{Frame, Request};
+use annulus_core::sharding::frame::Frame;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::mailbox::Mailbox;
 use super::{Fault, Kind};
 
 pub(super) struct Outbox {
@@ -67,19 +67,19 @@ pub(super) fn response<'a>(id: u64, result: Result<&'a [u8], &'a Fault>) -> Fram
 pub(super) struct Responder {
     outbox: Arc<Outbox>,
     id: u64,
-    deadline: Instant,
+    pub(super) deadline: Instant,
     has_responded: bool,
 }
 
 impl Responder {
-    pub(super) fn new(outbox: &Arc<Outbox>, request: &Request<'_>) -> Self {
-        let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.into());
-        Self { outbox: outbox.clone(), id: request.id, deadline, has_responded: false }
+    pub(super) fn new(outbox: &Arc<Outbox>, id: u64, deadline: Instant) -> Self {
+        Self { outbox: outbox.clone(), id, deadline, has_responded: false }
     }
 
     /// Returns the responder if the ask should be handled now. Otherwise responds with the reason.
-    pub(super) fn admit(self) -> Option<Self> {
+    pub(super) fn admit(self, mailbox: &Mailbox) -> Option<Self> {
         if Instant::now() >= self.deadline {
+            mailbox.record_missed_deadline();
             self.respond(Err(&Fault::EXPIRED));
         } else if self.outbox.is_full() {
             self.respond(Err(&Fault::fixed(Kind::Full, "the owner's queue of replies to this node is full")));
