@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::handoff::Slot;
 use super::{ShardMachine, Stage};
 use crate::sharding::balance::{BALANCE_ROUND, Fleet, Load, MIN_LOAD, PauseStamp, Plan, Planner, is_enough};
 use crate::sharding::claim::{BalanceNotes, Claim};
@@ -120,12 +121,20 @@ impl ShardMachine {
             return self.balancer.planner.skip_round(now);
         }
 
-        let loads: Vec<Load> = self.slots.iter().map(|slot| slot.load.unwrap_or_default()).collect();
+        // A shard that does not run causes no load, and so stays where it is.
+        let loads: Vec<Load> =
+            self.slots.iter().map(|slot| self.owner(slot).and(slot.load).unwrap_or_default()).collect();
         let balancer = &mut self.balancer;
         if let Some(plan) = balancer.planner.run_round(now, &balancer.fleet, balancer.plan.as_deref(), &loads) {
             balancer.plan = Some(Arc::new(plan));
             balancer.carries_plan = true;
         }
+    }
+
+    /// Returns `true` if a shard has failed on its target, which will start it again.
+    fn awaits_retry(&self, shard: u32, slot: &Slot) -> bool {
+        let target = slot.target.as_ref().and_then(|target| self.roster.members.get(&target.id));
+        self.owner(slot).is_none() && target.is_some_and(|target| target.claim.notes.unclean.contains(&shard))
     }
 
     /// Returns the reason why no plan may be made now, other than a pause.
@@ -143,7 +152,7 @@ impl ShardMachine {
         if self.minority || (self.takes_part() && self.agreement != Agreement::Full) {
             return Some("not all participants have agreed on the placement".to_owned());
         }
-        if self.is_moving() {
+        if (0..).zip(&self.slots).any(|(shard, slot)| self.is_misplaced(slot) && !self.awaits_retry(shard, slot)) {
             return Some("shards are moving".to_owned());
         }
         let load = self.slots.iter().filter_map(|slot| slot.load).map(|load| u128::from(load.per_minute())).sum();

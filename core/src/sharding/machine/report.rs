@@ -30,11 +30,12 @@ impl ShardMachine {
 
     /// Returns `true` if a shard does not run on its target, or runs twice.
     pub(super) fn is_moving(&self) -> bool {
-        let is_moving = |slot: &Slot| {
-            (slot.target.is_some() && self.owner(slot) != slot.target.as_ref())
-                || (slot.run.is_some() && slot.holder.is_some())
-        };
-        self.slots.iter().any(is_moving)
+        self.slots.iter().any(|slot| self.is_misplaced(slot))
+    }
+
+    pub(super) fn is_misplaced(&self, slot: &Slot) -> bool {
+        (slot.target.is_some() && self.owner(slot) != slot.target.as_ref())
+            || (slot.run.is_some() && slot.holder.is_some())
     }
 
     pub(super) fn is_drained(&self) -> bool {
