@@ -105,6 +105,10 @@ impl Sharder {
                 let code = ProblemCode::ShardStateLost;
                 table.problems.raise_for(LOSS_REPORTED_FOR, code, &table.subject, Severity::Warning, text);
             }
+            Output::Planned { shard, from, to, reason } => {
+                tracing::info!(table = %table.name, shard, from = %from.id, to = %to.id, reason,
+                    "moving a shard for load");
+            }
             Output::Event(event) => drop(table.events.send(event)),
         }
     }

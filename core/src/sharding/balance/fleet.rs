@@ -1,5 +1,6 @@
 //! The instances that accept shards, and their placement by count.
 
+use super::load::Load;
 use crate::sharding::placement::{hash_name, mix, place};
 use crate::sharding::table::Peer;
 
@@ -33,6 +34,14 @@ impl Fleet {
 
     pub(super) fn weight(&self, instance: usize) -> u128 {
         self.instances[instance].weight.into()
+    }
+
+    /// Returns an instance's load under a placement, as a multiple of the share that its weight gives it.
+    pub(in crate::sharding) fn load_ratio(&self, instance: usize, targets: &[usize], loads: &[Load]) -> f64 {
+        let placed = targets.iter().zip(loads).filter(|(target, _)| **target == instance);
+        let load: f64 = placed.map(|(_, load)| load.per_minute() as f64).sum();
+        let total: f64 = loads.iter().map(|load| load.per_minute() as f64).sum();
+        load / total * self.total_weight as f64 / self.weight(instance) as f64
     }
 
     /// Returns the most shards that an instance may get.

@@ -11,6 +11,10 @@ const VALUE_BITS: u32 = 48;
 /// The number of half rounds that a [`Window`] covers.
 const BUCKETS: usize = 10;
 
+/// A burst spans at most this many buckets, and exceeds all others by this factor.
+const BURST_BUCKETS: usize = 3;
+const BURST_FACTOR: u64 = 3;
+
 /// A load per minute, to within 0.2 %, as a shift followed by a mantissa. This is a wire format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::sharding) struct Load(pub(in crate::sharding) u16);
@@ -65,7 +69,19 @@ impl Window {
 
     /// Returns the mean load, or `None` until the first bucket is finished.
     pub(in crate::sharding) fn mean(&self) -> Option<Load> {
-        let sum: u64 = self.buckets.iter().map(|load| load.per_minute()).sum();
-        sum.checked_div(self.buckets.len() as u64).map(Load::new)
+        let mut loads: Vec<u64> = self.buckets.iter().map(|load| load.per_minute()).collect();
+        flatten_burst(&mut loads);
+        loads.iter().sum::<u64>().checked_div(loads.len() as u64).map(Load::new)
+    }
+}
+
+/// Lowers a single burst that has ended to the highest other load. It would otherwise move shards in every round until
+/// it leaves the window. A load that continues or recurs counts in full.
+fn flatten_burst(loads: &mut [u64]) {
+    let spans = (BURST_BUCKETS..loads.len()).map(|end| end - BURST_BUCKETS..end);
+    let Some(burst) = spans.max_by_key(|span| loads[span.clone()].iter().sum::<u64>()) else { return };
+    let usual = loads[..burst.start].iter().chain(&loads[burst.end..]).copied().fold(0, u64::max);
+    for load in loads[burst].iter_mut().filter(|load| **load > BURST_FACTOR * usual) {
+        *load = usual;
     }
 }

@@ -164,3 +164,16 @@ fn a_window_continues_from_the_previous_run_and_forgets_an_absurd_charge() {
     (1..=330).for_each(|second| window.add(Duration::from_secs(second), 10));
     assert_eq!(window.mean().map(Load::per_minute), Some(600));
 }
+
+#[test]
+fn a_window_ignores_a_burst_that_has_ended_but_not_one_that_continues_or_recurs() {
+    let mean = |bursts: &[u32]| {
+        let mut window = Window::new(Duration::ZERO, BALANCE_ROUND, None);
+        for bucket in 1..=10 {
+            window.add(BALANCE_ROUND / 2 * bucket, if bursts.contains(&bucket) { 510 } else { 10 });
+        }
+        window.mean().unwrap().per_minute()
+    };
+    assert_eq!([mean(&[1]), mean(&[9]), mean(&[4, 5, 6])], [20; 3]);
+    assert_eq!([mean(&[9, 10]), mean(&[2, 7])], [220; 2]);
+}

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::handoff::Slot;
-use super::{ShardMachine, Stage};
+use super::{Output, ShardMachine, Stage};
 use crate::sharding::balance::{BALANCE_ROUND, Fleet, Load, MIN_LOAD, PauseStamp, Plan, Planner, is_enough};
 use crate::sharding::claim::{BalanceNotes, Claim};
 use crate::sharding::roster::{Agreement, Member};
@@ -41,6 +41,25 @@ impl Balancer {
             members: None,
             is_replanned: false,
         }
+    }
+
+    /// Describes the moves from the current plan to the next.
+    fn explain(&self, next: &Plan, loads: &[Load]) -> Vec<Output> {
+        let before = Plan::targets_under(self.plan.as_deref(), &self.fleet);
+        let after = Plan::targets_under(Some(next), &self.fleet);
+        let describe = |shard: usize| Output::Planned {
+            shard: shard as u32,
+            from: self.fleet.instances[before[shard]].peer.clone(),
+            to: self.fleet.instances[after[shard]].peer.clone(),
+            reason: format!(
+                "the owner has {:.2} times its share of the load, and the target {:.2}; \
+                 the shard's load is {} a minute",
+                self.fleet.load_ratio(before[shard], &before, loads),
+                self.fleet.load_ratio(after[shard], &before, loads),
+                loads[shard].per_minute(),
+            ),
+        };
+        (0..before.len()).filter(|shard| before[*shard] != after[*shard]).map(describe).collect()
     }
 }
 
@@ -126,6 +145,7 @@ impl ShardMachine {
             self.slots.iter().map(|slot| self.owner(slot).and(slot.load).unwrap_or_default()).collect();
         let balancer = &mut self.balancer;
         if let Some(plan) = balancer.planner.run_round(now, &balancer.fleet, balancer.plan.as_deref(), &loads) {
+            self.outputs.extend(balancer.explain(&plan, &loads));
             balancer.plan = Some(Arc::new(plan));
             balancer.carries_plan = true;
         }

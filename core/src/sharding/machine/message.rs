@@ -88,6 +88,17 @@ pub enum Output {
     Table(Arc<ShardTable>),
     /// Raise a problem with this description of the recent losses of state.
     Losses(String),
+    /// Log that this node has planned a move for load.
+    Planned {
+        /// The shard.
+        shard: u32,
+        /// The shard's owner.
+        from: Peer,
+        /// The shard's new target.
+        to: Peer,
+        /// The loads that justify the move.
+        reason: String,
+    },
     /// Inform the application.
     Event(ShardingEvent),
 }

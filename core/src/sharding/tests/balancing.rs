@@ -58,6 +58,15 @@ fn blocker(world: &World) -> String {
 }
 
 #[test]
+fn the_planner_logs_each_move_with_its_reason() {
+    let world = balanced(3);
+    let moves: u64 = world.status(0).shards.iter().map(|shard| shard.moves).sum();
+    let log = &world.nodes[0].log;
+    assert_eq!(log.len() as u64, moves);
+    assert!(log.iter().all(|reason| reason.contains("times its share of the load")), "{log:?}");
+}
+
+#[test]
 fn one_participant_without_balancing_restores_the_placement_by_count() {
     let mut world = balanced(3);
     world.nodes[2].places_by_count = true;

@@ -99,6 +99,8 @@ pub(super) struct Node {
     pub(super) inbound_blocked_until: Duration,
     pub(super) outbound_blocked_until: Duration,
     pub(super) starts: Vec<(u32, Origin)>,
+    /// The reasons for the node's plans.
+    pub(super) log: Vec<String>,
     pub(super) events: Vec<ShardingEvent>,
     /// The shards whose last run here was stopped in order to restart in place.
     suspended: BTreeSet<u32>,
@@ -590,6 +592,7 @@ impl World {
                 let delay = ms(if is_reached { 10 } else { 3000 });
                 self.schedule(delay, index, Event::Input(Input::Probed { incarnation, result }));
             }
+            Output::Planned { reason, .. } => node.log.push(reason),
             Output::Hurry(_) | Output::Losses(_) | Output::Table(_) => {}
         }
     }
