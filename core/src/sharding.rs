@@ -38,7 +38,7 @@ pub use self::lease_status::{LeaseParticipant, LeaseStatus};
 pub use self::leases::{Lane, LeaseOrder, Operation, Record, Request, Response, Side};
 pub use self::machine::{Config, Input, Origin, Output, ShardMachine, ShardingEvent, StopReason, Summary};
 pub use self::machine::{Endpoint, Sample, StuckPolicy};
-pub use self::machine::{LOSS_REPORTED_FOR, Search, SharedLoss, Source, State};
+pub use self::machine::{Failure, LOSS_REPORTED_FOR, Search, SearchStep, SharedLoss, Source, State};
 pub use self::placement::{MAX_SHARDS, place, shard_of_key};
 pub use self::roster::{Pulse, RingView};
 pub use self::shedder::Shedder;

@@ -26,6 +26,7 @@ mod ports;
 mod publish;
 mod reclaim;
 mod report;
+mod search;
 mod standby;
 mod states;
 mod stores;
@@ -47,10 +48,10 @@ pub use self::losses::{LOSS_REPORTED_FOR, SharedLoss};
 pub use self::message::{Input, Origin, Output, ShardingEvent, StopReason, Summary};
 use self::pace::Pace;
 use self::partners::Partners;
-pub use self::partners::{Search, Source};
 use self::ports::Ports;
 use self::publish::Publisher;
 use self::reclaim::Reclaims;
+pub use self::search::{Failure, Search, SearchStep, Source};
 use self::standby::Standby;
 pub use self::states::State;
 use self::states::States;
@@ -283,11 +284,26 @@ impl ShardMachine {
 
     /// Makes all decisions that are due. Call it after inputs, and at [`ShardMachine::next_deadline`].
     pub fn step(&mut self, now: Duration) {
+        self.check_time_and_lease(now);
+        self.assess_participants(now);
+        self.place_shards(now);
+        self.resolve_owners(now);
+        self.hand_off(now);
+        self.clean_up(now);
+        self.announce(now);
+    }
+
+    /// Stops the runs that the lease no longer covers, and starts those that were granted.
+    fn check_time_and_lease(&mut self, now: Duration) {
         self.detect_pause(now);
         self.enforce_lease(now);
         self.unpin_shards();
         self.suspend_shards(now);
         self.handle_lease_events(now);
+    }
+
+    /// Decides which peers are live, and whether this node accepts shards.
+    fn assess_participants(&mut self, now: Duration) {
         let own = self.config.weight.map(|_| &*self.config.own.id);
         self.roster.evaluate(now, own, self.config.handoff_timeout, |claim| self.config.is_compatible(claim));
         self.update_stage(now);
@@ -295,14 +311,26 @@ impl ShardMachine {
         self.update_minority();
         self.update_standby(now);
         self.update_ports(now);
+    }
+
+    /// Computes the view and the shards' targets, and checks whether the peers agree.
+    fn place_shards(&mut self, now: Duration) {
         self.adopt_plan();
         self.update_view(now);
         self.update_agreement(now);
+    }
+
+    /// Finds each shard's owner, and settles conflicts between runs.
+    fn resolve_owners(&mut self, now: Duration) {
         for shard in self.read_claims() {
             self.lose(now, shard);
         }
         self.pin_shards();
         self.reload_contested(now);
+    }
+
+    /// Starts and stops shards, and requests their leases.
+    fn hand_off(&mut self, now: Duration) {
         let started = self.counters.started;
         self.update_partners(now);
         self.update_pace(now);
@@ -310,9 +338,17 @@ impl ShardMachine {
         let wanted = self.move_shards(now);
         self.update_contact(now, self.counters.started > started);
         self.step_leases(now, wanted);
+    }
+
+    /// Ends a finished leave, and discards the states that no run will fetch.
+    fn clean_up(&mut self, now: Duration) {
         self.finish_leaving(now);
         self.expire_states(now);
         self.report_losses(now);
+    }
+
+    /// Publishes the claim, with any new plan, and the routing table.
+    fn announce(&mut self, now: Duration) {
         self.plan_moves(now);
         self.publish(now);
         self.update_table();

@@ -1,4 +1,4 @@
-//! Decides how long this node waits for the other side of a handoff, and where a new run looks for its state.
+//! Decides how long this node waits for the other side of a handoff.
 //!
 //! The ring declares a peer dead within seconds, but its states survive a network failure. Such a peer is *missing* for
 //! one handoff timeout, unless its message port refuses connections, which shows that its process has ended.
@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Endpoint, Origin, ShardMachine};
+use super::{Endpoint, ShardMachine};
 use crate::sharding::roster::Member;
 use crate::sharding::table::Peer;
-use crate::sharding::transfer::Query;
 
 /// The peers that have a message port and have been live.
 #[derive(Debug, Default)]
@@ -44,26 +43,6 @@ impl Partners {
             partner.is_closed = true;
         }
     }
-}
-
-/// A peer that may have a shard's state.
-#[derive(Clone, Debug)]
-pub struct Source {
-    /// The peer's message port.
-    pub endpoint: Endpoint,
-    /// Whether the peer sends states in chunks. Release 0.1.2 does not.
-    pub has_chunks: bool,
-    /// How long to wait for the peer's first reply.
-    pub patience: Duration,
-}
-
-/// The plan by which a new run finds its state.
-#[derive(Clone, Debug)]
-pub struct Search {
-    /// The description of the run.
-    pub query: Query,
-    /// The previous owner, if it is a peer that may still respond. It is queried first.
-    pub previous: Option<Source>,
 }
 
 impl ShardMachine {
@@ -105,7 +84,7 @@ impl ShardMachine {
     }
 
     /// Returns `true` if a peer went missing while it was giving its shards away.
-    fn is_interrupted(&self, member: &Member) -> bool {
+    pub(super) fn is_interrupted(&self, member: &Member) -> bool {
         member.claim.weight == 0 && self.is_missing(member)
     }
 
@@ -139,50 +118,5 @@ impl ShardMachine {
         let is_closed = self.partners.0.get(&endpoint.peer.id).is_some_and(|partner| partner.is_closed);
         // Release 0.1.2 still serves its states after it has left.
         member.claim.incarnation != endpoint.incarnation || (member.claim.left && member.claim.notes.paces) || is_closed
-    }
-
-    /// Plans the search for the state of a run that has just started.
-    #[must_use]
-    pub fn plan_search(&self, epoch: u64, origin: &Origin) -> Search {
-        let previous = match origin {
-            Origin::Unknown => None,
-            Origin::Released(peer) | Origin::Failed(peer) | Origin::TimedOut(peer) => Some(&peer.id),
-        };
-        let query = Query {
-            reader: self.config.own.id.to_string(),
-            epoch,
-            previous: previous.map(ToString::to_string),
-            is_takeover: matches!(origin, Origin::Failed(_) | Origin::TimedOut(_)),
-            waits: false,
-        };
-        let member = previous.filter(|id| **id != self.config.own.id).and_then(|id| self.roster.members.get(id));
-        Search { query, previous: member.and_then(|member| self.source(member, self.patience(member, origin)?)) }
-    }
-
-    /// Returns how long a run waits for its previous owner to reply, or `None` if that is not worth a wait.
-    fn patience(&self, previous: &Member, origin: &Origin) -> Option<Duration> {
-        let timeout = self.config.handoff_timeout;
-        // A peer without a session may have lost it because its application hangs.
-        let is_responsive = self.leases.is_none() || previous.claim.session.is_some();
-        match origin {
-            Origin::Released(_) => Some(timeout),
-            Origin::Failed(_) if is_responsive && (previous.live || self.is_interrupted(previous)) => Some(timeout),
-            Origin::Failed(_) if previous.live => Some(timeout / 4),
-            _ => None,
-        }
-    }
-
-    /// Returns the peers to query if neither the previous owner nor this node has the state. This node may have missed
-    /// the last owner's claim, or the previous owner may have ended while it was fetching the state.
-    #[must_use]
-    pub fn other_sources(&self, query: &Query) -> Vec<Source> {
-        // A takeover rarely finds a state, and its requests have already waited.
-        let patience = self.config.handoff_timeout / if query.is_takeover { 30 } else { 4 };
-        let sources = self.roster.live().filter_map(|member| self.source(member, patience));
-        sources.filter(|source| source.has_chunks || !query.is_takeover).collect()
-    }
-
-    fn source(&self, member: &Member, patience: Duration) -> Option<Source> {
-        Some(Source { endpoint: self.endpoint(&member.peer.id)?, has_chunks: member.claim.notes.paces, patience })
     }
 }

@@ -141,8 +141,7 @@ impl ShardMachine {
     }
 
     /// Returns the state that this node has kept, if it is current for its own run. No peer can then confirm it.
-    #[must_use]
-    pub fn kept_state(&mut self, shard: u32, query: &Query) -> Option<State> {
+    pub(in crate::sharding) fn kept_state(&mut self, shard: u32, query: &Query) -> Option<State> {
         let offer = self.states.offers.get(&shard).filter(|offer| offer.is_current(&self.config.own.id, query))?;
         if offer.was_requested {
             self.states.awarded.insert(shard, offer.id);

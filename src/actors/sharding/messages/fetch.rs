@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use annulus_core::sharding::frame::{Verb, to_payload};
 use annulus_core::sharding::transfer::{CHUNK, LOST, Manifest, Position, Query, WINDOW};
-use annulus_core::sharding::{Search, Source, State};
+use annulus_core::sharding::{Failure, SearchStep, Source, State};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
@@ -70,7 +70,7 @@ struct Opened {
     bytes: Vec<u8>,
 }
 
-/// The search for one run's state. A node that does not have it responds with [`Kind::Unsupported`].
+/// The search for one run's state.
 pub(super) struct Fetch<'a> {
     pub(super) table: &'a Arc<Table>,
     pub(super) exchange: &'a Arc<Exchange>,
@@ -83,45 +83,28 @@ impl Fetch<'_> {
     }
 
     async fn find(&self) -> Result<Fetched, Fault> {
-        let Search { query, previous } = self.table.machine.lock().plan_search(self.run.epoch, &self.run.origin);
-        let mut failure = None;
-        if let Some(source) = previous {
-            let query = Query { waits: source.patience >= self.table.handoff_timeout, ..query.clone() };
-            let deadline = Instant::now() + source.patience;
-            match self.insist(&source, deadline, || self.open(&source, &query, deadline)).await {
-                Ok(opened) => return self.complete(opened).await,
-                // An owner that has left may have passed the state to a peer whose claim this node missed.
-                Err(fault) if matches!(fault.kind, Kind::Unsupported | Kind::Closed) || query.is_takeover => {
-                    failure = Some(fault);
+        let mut search = self.table.machine.lock().plan_search(self.run.shard, self.run.epoch, &self.run.origin);
+        loop {
+            let step = self.table.machine.lock().continue_search(&mut search);
+            let now = Instant::now();
+            let responses = match step {
+                SearchStep::AskPrevious(source, query) => {
+                    let deadline = now + source.patience;
+                    vec![self.insist(&source, deadline, || self.open(&source, &query, deadline)).await]
                 }
-                Err(fault) => return Err(fault),
+                SearchStep::AskPeers(sources, query) => {
+                    let attempts: Vec<_> =
+                        sources.iter().map(|source| self.open(source, &query, now + source.patience)).collect();
+                    join_all(attempts).await
+                }
+                SearchStep::Finish(state) => return Ok(state.into()),
+            };
+            let failure = |fault: Fault| Failure { kind: fault.kind, text: fault.text.into_owned() };
+            let chosen = search.choose(responses.into_iter().map(|response| response.map_err(failure)));
+            if let Some(opened) = chosen {
+                return self.complete(opened).await;
             }
         }
-
-        let kept = self.table.machine.lock().kept_state(self.run.shard, &query);
-        if let Some(state) = kept {
-            return Ok(state.into());
-        }
-        if let Some(opened) = self.search(&query).await? {
-            return self.complete(opened).await;
-        }
-
-        let Some(previous) = &query.previous else { return Ok(State::Ok(Bytes::new()).into()) };
-        let cause = if query.is_takeover { "did not hand the shard over" } else { "left no state" };
-        Err(failure.unwrap_or_else(|| Fault::new(Kind::Unavailable, format!("instance {previous} {cause}"))))
-    }
-
-    /// Queries all peers once.
-    async fn search(&self, query: &Query) -> Result<Option<Opened>, Fault> {
-        let sources = self.table.machine.lock().other_sources(query);
-        let attempts: Vec<_> =
-            sources.iter().map(|source| self.open(source, query, Instant::now() + source.patience)).collect();
-        let (mut found, mut failed): (Vec<_>, Vec<_>) = join_all(attempts).await.into_iter().partition(Result::is_ok);
-        if found.len() > 1 {
-            return Err(Fault::fixed(Kind::Unavailable, "several instances had a state for the shard"));
-        }
-        failed.retain(|result| result.as_ref().is_err_and(|fault| fault.kind != Kind::Unsupported));
-        found.pop().or(failed.pop().filter(|_| !query.is_takeover)).transpose()
     }
 
     async fn open(&self, source: &Source, query: &Query, deadline: Instant) -> Result<Opened, Fault> {
@@ -149,9 +132,7 @@ impl Fetch<'_> {
         let verb = if source.has_chunks { Verb::CONFIRM_STATE } else { Verb::DISCARD_STATE };
         let deadline = Instant::now() + self.table.handoff_timeout;
         match self.insist(&source, deadline, || self.request(&source, verb, &manifest.id, deadline)).await {
-            // Without leases, a peer that still runs may have given the state to another run, which would repeat its
-            // work.
-            Err(fault) if fault.kind != Kind::Closed && self.table.leases.is_empty() => Err(fault),
+            Err(fault) if !self.table.machine.lock().may_use_unconfirmed(fault.kind) => Err(fault),
             _ => Ok(Fetched { state, report_to: manifest.wants_report.then_some(source) }),
         }
     }
