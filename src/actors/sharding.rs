@@ -62,6 +62,7 @@ impl Sharder {
         if !inputs.is_empty() || now >= machine.next_deadline() {
             inputs.into_iter().for_each(|input| machine.handle(now, input));
             machine.observe(now, |shard| table.sample(shard));
+            machine.observe_backlogs(|shard| table.backlog(shard));
             machine.step(now);
             let outputs: Vec<_> = std::iter::from_fn(|| machine.poll_output()).collect();
             let summary = machine.summary();
@@ -77,6 +78,13 @@ impl Sharder {
     fn perform(&self, table: &Arc<Table>, output: Output) {
         match output {
             Output::Start { shard, epoch, origin } => table.start(shard, epoch, origin),
+            Output::Admit(shard, admission) => table.admit(shard, admission),
+            #[cfg(feature = "messages")]
+            Output::Favour(shard) => {
+                if let Some(exchange) = table.messages.get() {
+                    exchange.favour(shard);
+                }
+            }
             Output::Stop(shard, reason) => table.stop(shard, reason),
             Output::Cancel(shard) => {
                 table.stop(shard, StopReason::Lost);
@@ -91,7 +99,7 @@ impl Sharder {
                 task::spawn(messages::probe::run(self.registry.sockets.clone(), table.clone(), endpoint));
             }
             #[cfg(not(feature = "messages"))]
-            Output::Probe(_) => {}
+            Output::Favour(_) | Output::Probe(_) => {}
             Output::LeaseUntil(until) => table.clock.extend_lease(until),
             Output::Publish(change) => drop(task::spawn(store::publish(self.registry.clone(), table.clone(), change))),
             Output::Store(request) => drop(task::spawn(store::request(table.clone(), request))),
@@ -108,6 +116,9 @@ impl Sharder {
             Output::Planned { shard, from, to, reason } => {
                 tracing::info!(table = %table.name, shard, from = %from.id, to = %to.id, reason,
                     "moving a shard for load");
+            }
+            Output::CalledOff(shard, reason) => {
+                tracing::info!(table = %table.name, shard, reason, "called off a move for load");
             }
             Output::Event(event) => drop(table.events.send(event)),
         }

@@ -225,6 +225,7 @@ impl ShardingBuilder {
             lease_stores,
             epoch_base: registry.config.kv.lease_epoch_base,
             handoff_timeout: self.handoff_timeout,
+            max_wait: self.limits.time,
             stop_in_minority: self.stop_in_minority,
             stop_before_lapse: false,
             stuck: self.stuck,

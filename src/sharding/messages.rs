@@ -95,7 +95,8 @@ impl ShardRouter {
     }
 
     /// Like [`ShardRouter::ask`], but returns as soon as the owner has queued the message. A shard handles its queued
-    /// tells before a planned move, within 3/8 of the handoff timeout, and loses them in a crash.
+    /// tells before a planned move, within 3/8 of the handoff timeout, and loses them in a crash. A move for load
+    /// never drops them.
     ///
     /// If a stopping shard tells a shard in transit, the call returns at once, and the node delivers the message later.
     ///

@@ -106,7 +106,7 @@ impl fmt::Debug for OwnedShard {
 }
 
 /// A request in progress on a local shard. A planned move waits for all guards, for up to a quarter of the handoff
-/// timeout.
+/// timeout. A move for load is called off if a guard remains.
 pub struct ShardGuard(Arc<Served>, Entry);
 
 impl ShardGuard {

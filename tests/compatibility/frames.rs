@@ -56,6 +56,7 @@ fn released_frames_of_actor_messages_keep_their_bytes() {
         ("read-state", request(Verb::READ_STATE)),
         ("confirm-state", request(Verb::CONFIRM_STATE)),
         ("report-state", request(Verb::REPORT_STATE)),
+        ("confirm-loan", request(Verb::CONFIRM_LOAN)),
         ("trace-context", request(Verb::TRACE_CONTEXT)),
         ("reply", Frame::Reply(ID, payload)),
         ("failure-unavailable", failure(MessageErrorKind::Unavailable)),

@@ -11,6 +11,7 @@ mod balancing;
 mod calls;
 mod episodes;
 mod fleet;
+mod obstacles;
 mod oracle;
 mod room;
 mod shedding;

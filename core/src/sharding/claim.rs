@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::notes::{BalanceNotes, Figures, Notes, PortNotes, process_tag, query_id};
+pub(super) use self::notes::{
+    BalanceNotes, Borrowed, Figures, LOAN_TAG_BITS, LoanNotes, Notes, PortNotes, process_tag, query_id,
+};
 use super::balance::Load;
 use crate::clock::Now;
 use crate::kv::LwwMap;

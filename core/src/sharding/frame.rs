@@ -95,6 +95,8 @@ impl Verb {
     pub const CONFIRM_STATE: Self = Self(8);
     /// Record whether a state was lost.
     pub const REPORT_STATE: Self = Self(9);
+    /// Like `CONFIRM_STATE`, but keep a spare copy. Sent only to a node whose claim lends the state.
+    pub const CONFIRM_LOAN: Self = Self(10);
     /// Use the payload as the trace context of the next request. Its id is 0, so the sender ignores the failure with
     /// which a release before 0.1.4 responds.
     pub const TRACE_CONTEXT: Self = Self(16);

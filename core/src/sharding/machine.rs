@@ -18,8 +18,10 @@ mod conflicts;
 mod endpoints;
 mod handoff;
 mod lapse;
+mod loans;
 mod losses;
 mod message;
+mod optional;
 mod pace;
 mod partners;
 mod ports;
@@ -43,9 +45,12 @@ use self::conflicts::Contact;
 pub use self::endpoints::Endpoint;
 use self::handoff::Slot;
 use self::lapse::Suspension;
+use self::loans::Loans;
 use self::losses::Losses;
 pub use self::losses::{LOSS_REPORTED_FOR, SharedLoss};
 pub use self::message::{Input, Origin, Output, ShardingEvent, StopReason, Summary};
+use self::optional::Drains;
+pub use self::optional::{Admission, Backlog};
 use self::pace::Pace;
 use self::partners::Partners;
 use self::ports::Ports;
@@ -80,6 +85,9 @@ const IDLE_TICK: Duration = Duration::from_millis(500);
 /// A longer gap between two steps means that the process was paused.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(3);
 
+/// The pause that a move for load may cause even if calls wait less.
+const SHORTEST_PAUSE: Duration = Duration::from_secs(2);
+
 /// The settings of a [`ShardMachine`].
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -102,6 +110,8 @@ pub struct Config {
     /// How long a new owner waits for the old owner to release a shard. Peers get a third of this time to agree on the
     /// view, and the shard gets half of it to stop.
     pub handoff_timeout: Duration,
+    /// How long a call waits for a shard in transit.
+    pub max_wait: Duration,
     /// Whether to stop all shards while this node sees fewer than half of the last stable membership.
     pub stop_in_minority: bool,
     /// Whether shards stop in order shortly before the lease lapses. Otherwise they run until they are cancelled.
@@ -117,6 +127,11 @@ pub struct Config {
 impl Config {
     fn agreement_timeout(&self) -> Duration {
         self.handoff_timeout / 3
+    }
+
+    /// Returns the time within which a shard should serve again if its move for load is called off.
+    fn longest_pause(&self) -> Duration {
+        self.max_wait.min(self.handoff_timeout / 3).max(SHORTEST_PAUSE)
     }
 
     fn is_compatible(&self, claim: &Claim) -> bool {
@@ -150,6 +165,8 @@ pub struct ShardMachine {
     stores: Stores,
     activity: Activity,
     balancer: Balancer,
+    drains: Drains,
+    loans: Loans,
     states: States,
     reclaims: Reclaims,
     pace: Pace,
@@ -205,6 +222,8 @@ impl ShardMachine {
             stores: Stores::default(),
             activity: Activity::default(),
             balancer: Balancer::new(config.balance_round),
+            drains: Drains::default(),
+            loans: Loans::default(),
             states: States::default(),
             reclaims: Reclaims::default(),
             pace: Pace::default(),
@@ -320,11 +339,15 @@ impl ShardMachine {
         self.update_agreement(now);
     }
 
-    /// Finds each shard's owner, and settles conflicts between runs.
+    /// Finds each shard's owner, calls off the moves for load that cannot succeed, and settles conflicts between runs.
     fn resolve_owners(&mut self, now: Duration) {
         for shard in self.read_claims() {
             self.lose(now, shard);
         }
+        self.update_debts();
+        self.update_loans(now);
+        self.review_moves(now);
+        self.lend_states();
         self.pin_shards();
         self.reload_contested(now);
     }
@@ -336,6 +359,7 @@ impl ShardMachine {
         self.update_pace(now);
         self.update_reclaims(now);
         let wanted = self.move_shards(now);
+        self.drain_shards(now);
         self.update_contact(now, self.counters.started > started);
         self.step_leases(now, wanted);
     }
@@ -369,7 +393,13 @@ impl ShardMachine {
         let is_busy = self.takes_part() && (self.agreement != Agreement::Full || self.is_moving());
         let tick = self.now + if is_busy { BUSY_TICK } else { IDLE_TICK };
         let suspension = self.suspension_times().into_iter().flatten();
-        let timers = self.turns.values().copied().chain(suspension).filter(|at| *at > self.now);
+        let timers = self
+            .turns
+            .values()
+            .copied()
+            .chain(suspension)
+            .chain(self.drains.next_check(self.now))
+            .filter(|at| *at > self.now);
         timers.chain(leases.and_then(|leases| leases.next_deadline(self.now))).fold(tick, Duration::min)
     }
 

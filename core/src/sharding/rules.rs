@@ -14,6 +14,8 @@ pub(super) enum Rule {
     AwaitRelease,
     /// A move for load waits for the release for as long as the owner is live.
     NoTakeoverForLoad,
+    /// An owner pins its shards while a move for load takes long.
+    PinSlowMoves,
     /// An owner uses only nine tenths of its lease.
     ClockMargin,
     /// An owner counts its lease from when it sent the renewal.

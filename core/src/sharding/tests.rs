@@ -7,12 +7,14 @@ mod histories;
 mod loads;
 mod model;
 mod moves;
+mod optional;
 mod owners;
 mod placement;
 mod restarts;
 mod scenarios;
 mod states;
 mod terms;
+mod transfers;
 mod world;
 
 use std::collections::BTreeMap;

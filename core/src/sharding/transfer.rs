@@ -5,6 +5,7 @@
 //! | `OPEN_STATE` | [`Query`] | [`Manifest`], with the first bytes of the state |
 //! | `READ_STATE` | [`Position`] | The next [`CHUNK`] bytes, or all that remain |
 //! | `CONFIRM_STATE` | The state's id | Empty. The old owner frees its copy. |
+//! | `CONFIRM_LOAN` | [`Receipt`] | Empty. The old owner keeps its copy, in case the reply is lost. |
 //! | `REPORT_STATE` | The cause of a loss, or `None` if the state was decoded | Empty |
 //!
 //! Every request can be repeated, so a transfer continues on a new connection. A node that drains or leaves also sends
@@ -88,6 +89,17 @@ pub struct Position {
     pub id: u64,
     /// The number of bytes before the chunk.
     pub offset: usize,
+}
+
+/// Confirms the arrival of a borrowed state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receipt {
+    /// The id in the state's manifest.
+    pub id: u64,
+    /// The loan's tag in the lender's claim.
+    pub tag: u32,
+    /// The incarnation of the sender.
+    pub borrower: u64,
 }
 
 #[cfg(test)]

@@ -31,8 +31,8 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use annulus_core::sharding::Input;
 use annulus_core::sharding::frame::MessageErrorKind as Kind;
+use annulus_core::sharding::{Admission, Backlog, Input};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
@@ -165,6 +165,24 @@ impl Exchange {
     pub(super) fn cancel(&self, shard: u32) {
         if let Some(mailbox) = self.mailboxes.get(shard as usize) {
             mailbox.close();
+        }
+    }
+
+    pub(super) fn backlog(&self, shard: u32) -> Backlog {
+        self.mailboxes.get(shard as usize).map(|mailbox| mailbox.backlog()).unwrap_or_default()
+    }
+
+    pub(super) fn admit(&self, shard: u32, admission: Admission) {
+        let Some(mailbox) = self.mailboxes.get(shard as usize) else { return };
+        match admission {
+            Admission::All | Admission::Messages => mailbox.resume(),
+            Admission::Awaited => mailbox.drain(),
+        }
+    }
+
+    pub(super) fn favour(&self, favoured: Option<u32>) {
+        for (shard, mailbox) in (0..).zip(&self.mailboxes) {
+            mailbox.give_way(favoured.is_some_and(|favoured| favoured != shard));
         }
     }
 

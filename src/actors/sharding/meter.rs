@@ -52,6 +52,10 @@ impl Meter {
         }
     }
 
+    pub(super) fn is_working(&self) -> bool {
+        self.is_working.load(Relaxed)
+    }
+
     pub(super) fn sample(&self) -> Sample {
         let [routed, handle_uses, messages] =
             [&self.routed, &self.handle_uses, &self.messages].map(|count| count.swap(0, Relaxed));
@@ -59,7 +63,7 @@ impl Meter {
             // A routed request usually uses the handle too.
             requests: routed.max(handle_uses) + messages,
             cost: self.has_charged.load(Relaxed).then(|| self.cost.swap(0, Relaxed)),
-            working: self.is_working.load(Relaxed).then(|| self.progress.load(Relaxed)),
+            working: self.is_working().then(|| self.progress.load(Relaxed)),
             executing: Some(self.polls.load(Relaxed)).filter(|polls| polls % 2 == 1),
         }
     }

@@ -15,8 +15,11 @@ use super::slice::when_woken;
 use super::table::{LeaseClock, Table};
 use crate::actors::supervision::guard::panic_message;
 
-/// The bit of [`Run::gate`] that is set once the shard must stop. The other bits count the requests in progress.
+/// The bit of [`Run::gate`] that is set once the shard must stop.
 const CLOSING: u64 = 1 << 63;
+/// The bit that is set while the shard drains for a move that may be called off. The lower bits count the requests in
+/// progress.
+const PAUSED: u64 = 1 << 62;
 
 /// The kind of a request in progress. Each discriminant is the amount that one such request adds to [`Run::gate`].
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -112,10 +115,24 @@ impl Run {
             return self.ended.cancel();
         }
         let _ = self.reason.set(reason);
-        if self.gate.fetch_or(CLOSING, Ordering::AcqRel) == 0 {
+        self.gate.fetch_or(CLOSING, Ordering::AcqRel);
+        self.set_paused(false);
+        if !self.has_requests() {
             self.stopping.cancel();
         }
         self.closing.cancel();
+    }
+
+    /// Sets whether the shard turns requests away as if it were closing.
+    pub(super) fn set_paused(&self, is_paused: bool) {
+        match is_paused {
+            true => self.gate.fetch_or(PAUSED, Ordering::AcqRel),
+            false => self.gate.fetch_and(!PAUSED, Ordering::AcqRel),
+        };
+    }
+
+    pub(super) fn has_requests(&self) -> bool {
+        self.gate.load(Ordering::Acquire) & !(CLOSING | PAUSED) != 0
     }
 
     /// Gives a closing shard its stop signal, without waiting for its requests and messages.
@@ -129,8 +146,8 @@ impl Run {
     pub(crate) fn enter(&self, entry: Entry) -> bool {
         let admit = |gate: u64| {
             let has_routed = !gate.is_multiple_of(Entry::Handle as u64);
-            let is_open =
-                gate & CLOSING == 0 || (entry == Entry::Handle && has_routed && !self.stopping.is_cancelled());
+            let is_open = gate & (CLOSING | PAUSED) == 0
+                || (entry == Entry::Handle && has_routed && !self.stopping.is_cancelled());
             is_open.then_some(gate + entry as u64)
         };
         let is_admitted = self.is_held() && self.gate.fetch_update(Ordering::AcqRel, Ordering::Acquire, admit).is_ok();
@@ -192,10 +209,7 @@ impl Ticket {
             run.ended.cancelled().await;
         };
         #[cfg(feature = "messages")]
-        let work = async {
-            self.receive_state().await;
-            work.await
-        };
+        let work = async { if self.receive_state().await { work.await } else { Ok(()) } };
         let mut work = std::pin::pin!(AssertUnwindSafe(work).catch_unwind());
         // Check the lease on every poll. After the process was paused, this task can run before the actor has noticed
         // that the lease has expired.

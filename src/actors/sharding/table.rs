@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use annulus_core::sharding::{
-    Config, Input, LOSS_REPORTED_FOR, LoadShares, Origin, Sample, ShardMachine, ShardTable, ShardingEvent,
-    ShardingStatus, StopReason, Summary,
+    Admission, Backlog, Config, Input, LOSS_REPORTED_FOR, LoadShares, Origin, Sample, ShardMachine, ShardTable,
+    ShardingEvent, ShardingStatus, StopReason, Summary,
 };
 use annulus_core::wording::list;
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -239,6 +239,30 @@ impl Table {
 
     pub(super) fn sample(&self, shard: u32) -> Sample {
         self.runs.lock()[shard as usize].as_ref().map(|run| run.meter.sample()).unwrap_or_default()
+    }
+
+    pub(super) fn backlog(&self, shard: u32) -> Backlog {
+        let mut backlog = Backlog::default();
+        #[cfg(feature = "messages")]
+        if let Some(exchange) = self.messages.get() {
+            backlog = exchange.backlog(shard);
+        }
+        if let Some(run) = &self.runs.lock()[shard as usize] {
+            backlog.has_requests = run.has_requests();
+            backlog.has_work |= run.meter.is_working();
+        }
+        backlog
+    }
+
+    pub(super) fn admit(&self, shard: u32, admission: Admission) {
+        if let Some(run) = &self.runs.lock()[shard as usize] {
+            run.set_paused(admission != Admission::All);
+        }
+        #[cfg(feature = "messages")]
+        if let Some(exchange) = self.messages.get() {
+            exchange.admit(shard, admission);
+        }
+        self.changed.send_replace(());
     }
 
     pub(super) fn take_inputs(&self) -> Vec<Input> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use annulus::sharding::{ShardRouter, Sharding};
 use annulus::testing::{Cluster, RING};
+use annulus_core::sharding::place;
 use annulus_testkit::faults::freezable::Freezable;
 use futures_util::future::join_all;
 use rand::rngs::StdRng;
@@ -38,8 +39,13 @@ pub(super) struct Fleet {
 impl Fleet {
     /// Starts three to six owners. Odd seeds use leases.
     pub(super) fn start(seed: u64, world: World) -> Self {
+        Self::with_one_of(&[3, 3, 3, 4, 5, 6], seed, world)
+    }
+
+    /// Draws the number of owners from `sizes`.
+    pub(super) fn with_one_of(sizes: &[usize], seed: u64, world: World) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let owners = [3, 3, 3, 4, 5, 6][rng.random_range(0..6)];
+        let owners = sizes[rng.random_range(0..sizes.len())];
         let has_leases = seed % 2 == 1;
         let stops_in_minority = rng.random_bool(0.3);
         let store = Freezable::default();
@@ -146,12 +152,16 @@ impl Fleet {
         problems.filter(|problem| problem.code == code).map(|problem| problem.text).collect::<Vec<_>>().join(" | ")
     }
 
-    /// Waits until every owner runs shards, and all nodes see each shard at its target.
+    /// Waits until every owner runs shards, and all nodes see each shard at its target. In a large fleet, the
+    /// placement by count can leave an owner without shards.
     pub(super) fn settle(&self) {
+        let ids: BTreeSet<_> = self.owners.iter().map(|number| format!("node-{number}")).collect();
+        let weights: Vec<_> = ids.iter().map(|id| (id.as_str(), 1)).collect();
+        let expected = BTreeSet::from_iter(place("rooms", SHARDS, &weights)).len()..=ids.len();
         let is_settled = |number: usize| {
             let shards = self.table(number).status().shards;
             let owners: BTreeSet<_> = shards.iter().map(|shard| &shard.owner).collect();
-            owners.len() == self.owners.len()
+            expected.contains(&owners.len())
                 && shards.iter().all(|shard| shard.owner.is_some() && shard.owner == shard.target)
         };
         for _ in 0..120 {

@@ -42,6 +42,8 @@ pub(super) struct Record {
     pub(super) failed_calls: Vec<String>,
     pub(super) violations: Vec<String>,
     pub(super) behaviour: Behaviour,
+    /// The time until which each node is occupied with [`Do::Work`].
+    busy_until: BTreeMap<usize, Instant>,
     epochs: BTreeMap<u32, u64>,
     last_post: u64,
     began: Option<Instant>,
@@ -62,6 +64,9 @@ pub(super) struct Behaviour {
     pub(super) reads_prices: bool,
     /// The shard whose load never ends.
     pub(super) hangs: Option<u32>,
+    /// The shards whose loads fail before they take their state, except on the node `loads_on`.
+    pub(super) unloadable: Vec<u32>,
+    pub(super) loads_on: Option<usize>,
     /// Whether rooms first try to decode their state as another type.
     pub(super) has_new_type: bool,
     /// The shard that does not fall back to the old type.
@@ -117,6 +122,8 @@ pub(super) enum Do {
     /// Bills the posts now, and returns them.
     Bill,
     After(Duration, Box<Self>),
+    /// Like `After`, but the rooms of a node take turns, as if they blocked its thread.
+    Work(Duration, Box<Self>),
     Ask(u32, Box<Self>),
     Tell(u32, Box<Self>),
     /// Tells its own shard this many times in a chain, and then posts 0.
@@ -171,6 +178,9 @@ pub(super) struct Room {
 impl Room {
     pub(super) async fn load(world: World, node: Node, number: usize, shard: OwnedShard) -> Result<Self, String> {
         let mut room = Self { world, number, shard, posts: Vec::new(), unbilled: Vec::new() };
+        if room.is_unloadable() {
+            return Err("on request".to_owned());
+        }
         let saved = room.take_state();
         let count = saved.as_ref().map(|saved| saved.posts.len());
         room.log(format_args!("loads {count:?} in epoch {} after {:?}", room.shard.epoch(), room.shard.origin()));
@@ -186,6 +196,20 @@ impl Room {
             std::future::pending::<()>().await;
         }
         Ok(room)
+    }
+
+    fn is_unloadable(&self) -> bool {
+        let behaviour = &self.world.lock().behaviour;
+        behaviour.unloadable.contains(&self.shard.id()) && behaviour.loads_on != Some(self.number)
+    }
+
+    /// Occupies the node for `time` after its earlier work, and returns the time until the end.
+    fn occupy_node(&self, time: Duration) -> Duration {
+        let now = Instant::now();
+        let mut record = self.world.lock();
+        let busy_until = record.busy_until.entry(self.number).or_insert(now);
+        *busy_until = now.max(*busy_until) + time;
+        *busy_until - now
     }
 
     async fn read_prices(&self, node: &Node) {
@@ -259,6 +283,7 @@ impl Room {
             Do::After(time, next) => {
                 return Box::pin(sleep(time).into_actor(self).then(|(), room, context| room.perform(*next, context)));
             }
+            Do::Work(time, next) => return self.perform(next.after(self.occupy_node(time)), context),
             Do::Ask(shard, next) => return self.relay(async move { router.ask_shard(shard, *next).await }),
             Do::Tell(shard, next) => {
                 return self.relay(async move { router.tell_shard(shard, *next).await.map(|()| Ok(reply)) });

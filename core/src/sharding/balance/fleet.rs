@@ -32,6 +32,10 @@ impl Fleet {
         Self { instances, homes, total_weight }
     }
 
+    pub(in crate::sharding) fn find(&self, id: &str) -> Option<usize> {
+        self.instances.binary_search_by_key(&id, |one| &*one.peer.id).ok()
+    }
+
     pub(super) fn weight(&self, instance: usize) -> u128 {
         self.instances[instance].weight.into()
     }

@@ -20,6 +20,8 @@ pub(super) struct Layout<'a> {
     fleet: &'a Fleet,
     /// Each shard's instance.
     pub(super) targets: Vec<usize>,
+    /// The instances that get no further shards.
+    pub(super) avoided: BTreeSet<usize>,
     loads: Vec<u128>,
     fair: FairShare,
 }
@@ -75,7 +77,7 @@ struct Move {
 impl<'a> Layout<'a> {
     pub(super) fn new(fleet: &'a Fleet, targets: Vec<usize>, load_of: impl Fn(u32) -> Load) -> Self {
         let loads: Vec<u128> = (0..targets.len() as u32).map(|shard| load_of(shard).per_minute().into()).collect();
-        Self { fair: FairShare::new(fleet, &loads), fleet, targets, loads }
+        Self { fair: FairShare::new(fleet, &loads), fleet, targets, avoided: BTreeSet::new(), loads }
     }
 
     /// Returns `true` if the load of an instance is above this percentage of its limit.
@@ -122,7 +124,8 @@ impl<'a> Layout<'a> {
         };
 
         // The coldest instance may be too small for a shard, so the coldest of the largest is tried too.
-        let open = || (0..burdens.len()).filter(|one| burdens[*one].shards < self.fleet.capacity(*one));
+        let has_room = |one: usize| burdens[one].shards < self.fleet.capacity(one);
+        let open = || (0..burdens.len()).filter(|one| has_room(*one) && !self.avoided.contains(one));
         let coldest = open().min_by_key(|one| level(*one, 0))?;
         let largest = open().min_by_key(|one| (Reverse(self.fleet.weight(*one)), level(*one, 0)))?;
 

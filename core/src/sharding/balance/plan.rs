@@ -65,6 +65,18 @@ impl Plan {
         }))
     }
 
+    /// Returns the next plan, in which a shard has another target. Returns `None` if that instance has no room for it.
+    pub(in crate::sharding) fn redirect(&self, fleet: &Fleet, shard: u32, to: usize) -> Option<Self> {
+        let mut targets = self.targets(fleet);
+        *targets.get_mut(shard as usize)? = to;
+        let loads: Vec<_> = (0..targets.len() as u32).map(|shard| self.load(shard)).collect();
+        Self::after(Some(self), fleet, &targets, &loads).filter(|next| next.targets(fleet) == targets)
+    }
+
+    fn load(&self, shard: u32) -> Load {
+        self.content.loads.get(&shard).copied().unwrap_or_default()
+    }
+
     pub(in crate::sharding) const fn content(&self) -> &Content {
         &self.content
     }
@@ -95,8 +107,7 @@ impl Plan {
             return targets;
         }
 
-        let mut layout =
-            Layout::new(fleet, targets, |shard| self.content.loads.get(&shard).copied().unwrap_or_default());
+        let mut layout = Layout::new(fleet, targets, |shard| self.load(shard));
         layout.even_out(fleet.homes.len().div_ceil(REPAIR_DIVISOR), |_| true);
         layout.targets
     }

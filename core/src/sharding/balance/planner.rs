@@ -1,6 +1,7 @@
 //! Decides when shards move for load, and how many.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::fleet::Fleet;
@@ -18,7 +19,8 @@ const BUDGET_PERCENT: usize = 2;
 /// The rounds without a plan after a change of the membership.
 const QUIET_ROUNDS: u32 = 2;
 
-/// The rounds for which a moved shard stays on its new instance.
+/// The rounds for which a moved shard stays on its new instance, and for which an instance that could not take a
+/// shard gets none.
 const REST_ROUNDS: u32 = 10;
 
 /// The timers of planning. Every participant keeps them, so that a new planner continues its predecessor's.
@@ -31,6 +33,7 @@ pub(in crate::sharding) struct Planner {
     /// Whether the last round used up its budget. The next one then continues even below the trigger.
     is_unfinished: bool,
     rests_until: BTreeMap<u32, Duration>,
+    avoided_until: BTreeMap<Arc<str>, Duration>,
 }
 
 impl Planner {
@@ -42,6 +45,7 @@ impl Planner {
             overloaded_rounds: 0,
             is_unfinished: false,
             rests_until: BTreeMap::new(),
+            avoided_until: BTreeMap::new(),
         }
     }
 
@@ -52,6 +56,16 @@ impl Planner {
 
     pub(in crate::sharding) fn record_move(&mut self, now: Duration, shard: u32) {
         self.rests_until.insert(shard, now + self.round * REST_ROUNDS);
+    }
+
+    pub(in crate::sharding) fn is_resting(&self, now: Duration, shard: u32) -> bool {
+        self.rests_until.get(&shard).is_some_and(|until| now < *until)
+    }
+
+    /// Records that a shard has moved to an instance in vain.
+    pub(in crate::sharding) fn avoid(&mut self, now: Duration, id: Arc<str>) {
+        self.avoided_until.retain(|_, until| now < *until);
+        self.avoided_until.insert(id, now + self.round * REST_ROUNDS);
     }
 
     pub(in crate::sharding) fn has_new_members(&self, now: Duration) -> bool {
@@ -89,9 +103,10 @@ impl Planner {
             return None;
         }
 
-        self.rests_until.retain(|_, until| now < *until);
+        let avoided = self.avoided_until.iter().filter(|(_, until)| now < **until);
+        layout.avoided.extend(avoided.filter_map(|(id, _)| fleet.find(id)));
         let budget = (BUDGET_PERCENT * loads.len()).div_ceil(100);
-        let moved = layout.even_out(budget, |shard| !self.rests_until.contains_key(&shard));
+        let moved = layout.even_out(budget, |shard| !self.is_resting(now, shard));
         self.is_unfinished = moved == budget;
         if moved == 0 {
             return None;

@@ -29,15 +29,20 @@ const PAUSE_LOW: Block = Block { base: 1 << 24, bits: PauseStamp::BITS / 2 };
 /// A participant without this number carries no [`Plan`].
 const PLAN_GENERATION: Block = Block { base: 1 << 25, bits: GENERATION_BITS };
 const PLAN_FLEET: Block = Block { base: 1 << 26, bits: FLEET_BITS };
+/// A shard, followed by a loan's tag.
+const LENT: Block = Block { base: 1 << 27, bits: 27 };
 /// A shard, followed by its [`Load`] in the plan.
 const PLAN_LOAD: Block = Block { base: 1 << 28, bits: 28 };
 /// A shard, followed by its measured [`Load`].
 const LOAD: Block = Block { base: 1 << 29, bits: 28 };
+/// A shard, followed by a loan's tag, and a bit that is set if the loan is returned.
+const BORROWED: Block = Block { base: 3 << 28, bits: 28 };
 /// A shard, followed by an instance's tag of [`TAG_BITS`] bits.
 const PLAN_EXCEPTION: Block = Block { base: 1 << 30, bits: 30 };
 /// A shard, followed by the leading [`RATE_BITS`] bits of an unsigned `f32`.
 const RATE: Block = Block { base: 1 << 31, bits: 31 };
 
+pub(in crate::sharding) const LOAN_TAG_BITS: u32 = 15;
 const RATE_BITS: u32 = 17;
 const DROPPED_RATE_BITS: u32 = 31 - RATE_BITS;
 
@@ -100,6 +105,7 @@ pub(in crate::sharding) struct Notes {
     pub(in crate::sharding) isolated: bool,
     pub(in crate::sharding) port: PortNotes,
     pub(in crate::sharding) balance: BalanceNotes,
+    pub(in crate::sharding) loans: LoanNotes,
     pub(in crate::sharding) figures: Option<Figures>,
     /// The received numbers, if the fields do not reproduce them. A newer node's claim must be relayed unchanged.
     pub(in crate::sharding) verbatim: Option<Vec<u32>>,
@@ -127,6 +133,21 @@ pub(in crate::sharding) struct BalanceNotes {
     pub(in crate::sharding) enabled: bool,
     pub(in crate::sharding) pause: PauseStamp,
     pub(in crate::sharding) plan: Option<Arc<Plan>>,
+}
+
+/// The states that a participant lends and borrows in moves for load, by shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::sharding) struct LoanNotes {
+    /// The tag of each loan.
+    pub(in crate::sharding) lent: BTreeMap<u32, u32>,
+    pub(in crate::sharding) borrowed: BTreeMap<u32, Borrowed>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sharding) struct Borrowed {
+    pub(in crate::sharding) tag: u32,
+    /// Whether the run has ended without using the state.
+    pub(in crate::sharding) is_returned: bool,
 }
 
 /// Values that travel with every claim. A change of them never causes a publication.
@@ -222,6 +243,20 @@ fn write_plan(numbers: &mut Vec<u32>, plan: &Content) {
     PLAN_LOAD.write_loads(numbers, &plan.loads);
 }
 
+fn read_loans(numbers: &[u32]) -> LoanNotes {
+    let decode = |(shard, value): (u32, u32)| (shard, Borrowed { tag: value / 2, is_returned: value % 2 == 1 });
+    LoanNotes {
+        lent: LENT.read_by_shard(numbers, LOAN_TAG_BITS).collect(),
+        borrowed: BORROWED.read_by_shard(numbers, LOAN_TAG_BITS + 1).map(decode).collect(),
+    }
+}
+
+fn write_loans(numbers: &mut Vec<u32>, loans: &LoanNotes) {
+    let borrowed = loans.borrowed.iter().map(|(shard, note)| (*shard, 2 * note.tag + u32::from(note.is_returned)));
+    LENT.write_by_shard(numbers, LOAN_TAG_BITS, &loans.lent);
+    BORROWED.write_by_shard(numbers, LOAN_TAG_BITS + 1, &borrowed.collect());
+}
+
 impl From<Vec<u32>> for Notes {
     fn from(numbers: Vec<u32>) -> Self {
         let figures = |port: u32| Figures {
@@ -233,6 +268,7 @@ impl From<Vec<u32>> for Notes {
             unclean: UNCLEAN.read(&numbers).collect(),
             queries: QUERY.read(&numbers).collect(),
             answers: ANSWER.read(&numbers).collect(),
+            loans: read_loans(&numbers),
             figures: PORT.read(&numbers).next().map(figures),
             ..Self::default()
         };
@@ -268,6 +304,7 @@ impl From<Notes> for Vec<u32> {
         ANSWER.write(&mut numbers, notes.answers);
         REACHED.write(&mut numbers, notes.port.reached);
         UNREACHED.write(&mut numbers, notes.port.unreached);
+        write_loans(&mut numbers, &notes.loans);
         write_pause(&mut numbers, notes.balance.pause);
         if let Some(plan) = notes.balance.plan {
             write_plan(&mut numbers, plan.content());
@@ -327,6 +364,9 @@ mod tests {
         let loads = BTreeMap::from([(last, Load::new(2048))]);
         assert_numbers(&[0x1_0012], |notes| notes.balance.enabled = true);
         assert_numbers(&[0x80_0002, 0x100_0003], |notes| notes.balance.pause = PauseStamp((2 << 23) + 3));
+        assert_numbers(&[0xfff_8005], |notes| notes.loans.lent = [(last, 5)].into());
+        let returned = Borrowed { tag: 5, is_returned: true };
+        assert_numbers(&[0x3fff_000b], |notes| notes.loans.borrowed = [(last, returned)].into());
         let figures = Figures { loads: loads.clone(), ..Figures::default() };
         assert_numbers(&[0x10_0000, 0x2fff_0a00], |notes| notes.figures = Some(figures));
         let plan = Plan::from(Content { generation: 5, fleet: 6, exceptions: [(last, 7)].into(), loads });

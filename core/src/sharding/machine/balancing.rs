@@ -20,6 +20,8 @@ const CARRIERS: usize = 3;
 pub(super) struct Balancer {
     planner: Planner,
     plan: Option<Arc<Plan>>,
+    /// The current view's plan.
+    applied: Option<Arc<Plan>>,
     carries_plan: bool,
     pause: PauseStamp,
     /// The current view's fleet.
@@ -35,12 +37,18 @@ impl Balancer {
         Self {
             planner: Planner::new(round.unwrap_or(BALANCE_ROUND)),
             plan: None,
+            applied: None,
             carries_plan: false,
             pause: PauseStamp::default(),
             fleet: Fleet::default(),
             members: None,
             is_replanned: false,
         }
+    }
+
+    fn publish(&mut self, plan: Plan) {
+        self.plan = Some(Arc::new(plan));
+        self.carries_plan = true;
     }
 
     /// Describes the moves from the current plan to the next.
@@ -76,8 +84,8 @@ impl ShardMachine {
         self.roster.live().find(|member| !member.claim.notes.balance.enabled).map(|member| &*member.peer.id)
     }
 
-    pub(super) fn plan_in_force(&self) -> Option<&Plan> {
-        self.balancer.plan.as_deref().filter(|_| self.participant_without_balancing().is_none())
+    pub(super) fn plan_in_force(&self) -> Option<&Arc<Plan>> {
+        self.balancer.plan.as_ref().filter(|_| self.participant_without_balancing().is_none())
     }
 
     #[cfg(test)]
@@ -113,22 +121,61 @@ impl ShardMachine {
 
     /// Sets each shard's target under a new view. `members` is the view's digest without the plan.
     pub(super) fn set_targets(&mut self, now: Duration, members: u64, fleet: Fleet) {
-        let targets = Plan::targets_under(self.plan_in_force(), &fleet);
-        let balancer = &mut self.balancer;
-        balancer.is_replanned = balancer.members.replace(members) == Some(members);
-        if !balancer.is_replanned {
-            balancer.planner.record_new_members(now);
+        let plan = self.plan_in_force().cloned();
+        let targets = Plan::targets_under(plan.as_deref(), &fleet);
+        let previous = std::mem::replace(&mut self.balancer.applied, plan.clone());
+        self.balancer.is_replanned = self.balancer.members.replace(members) == Some(members);
+        if !self.balancer.is_replanned {
+            self.balancer.planner.record_new_members(now);
+            self.refuse_waiting_moves();
+        }
+
+        // The plan and the members can change in one step. Only the moves that the plan causes are optional.
+        let follows_plan = self.balancer.is_replanned || previous.is_some() || self.stage == Stage::Active;
+        if follows_plan && plan.is_some() && plan != previous {
+            let before = Plan::targets_under(previous.as_deref(), &fleet);
+            for shard in (0..targets.len()).filter(|shard| before[*shard] != targets[*shard]) {
+                self.record_move(now, shard as u32, &fleet.instances[before[shard]].peer.id);
+            }
         }
 
         for (shard, slot) in self.slots.iter_mut().enumerate() {
-            let target = targets.get(shard).map(|instance| &fleet.instances[*instance].peer);
-            if balancer.is_replanned && target != slot.target.as_ref() {
-                balancer.planner.record_move(now, shard as u32);
-            }
-            slot.target = target.cloned();
+            slot.target = targets.get(shard).map(|instance| fleet.instances[*instance].peer.clone());
             slot.moved_for_load = targets.get(shard) != fleet.homes.get(shard);
+            slot.giver.take_if(|id| plan.is_none() || fleet.find(id).is_none_or(|giver| giver == targets[shard]));
+            slot.fallback.take_if(|_| !self.balancer.is_replanned);
         }
-        balancer.fleet = fleet;
+        self.balancer.fleet = fleet;
+    }
+
+    /// Records that a new plan takes a shard away from the target `from`.
+    fn record_move(&mut self, now: Duration, shard: u32, from: &Arc<str>) {
+        let slot = &mut self.slots[shard as usize];
+        let planner = &mut self.balancer.planner;
+        // The planner moves no resting shard, so such a move undoes an earlier one.
+        if planner.is_resting(now, shard) {
+            let notes = self.roster.members.get(from).map(|member| &member.claim.notes);
+            let has_failed = notes.is_some_and(|notes| notes.unclean.contains(&shard));
+            let has_started = slot.giver.is_none() || self.loans.was_returned(shard);
+            if has_started || has_failed {
+                planner.avoid(now, from.clone());
+            }
+        } else {
+            slot.fallback = Some(from.clone()).filter(|from| *from != self.config.own.id);
+        }
+        planner.record_move(now, shard);
+        slot.giver.get_or_insert_with(|| from.clone());
+    }
+
+    /// Makes a plan that sends a shard back to an instance, and applies it. Returns `false` if no plan can do that.
+    pub(super) fn call_off(&mut self, now: Duration, shard: u32, to: &str, reason: &'static str) -> bool {
+        let fleet = &self.balancer.fleet;
+        let next = self.plan_in_force().and_then(|plan| plan.redirect(fleet, shard, fleet.find(to)?));
+        let Some(plan) = next else { return false };
+        self.balancer.publish(plan);
+        self.outputs.push_back(Output::CalledOff(shard, reason));
+        self.place_shards(now);
+        true
     }
 
     /// Runs a round of the planner, if this node is the first participant. A new plan takes effect in the next step.
@@ -146,8 +193,7 @@ impl ShardMachine {
         let balancer = &mut self.balancer;
         if let Some(plan) = balancer.planner.run_round(now, &balancer.fleet, balancer.plan.as_deref(), &loads) {
             self.outputs.extend(balancer.explain(&plan, &loads));
-            balancer.plan = Some(Arc::new(plan));
-            balancer.carries_plan = true;
+            balancer.publish(plan);
         }
     }
 
@@ -172,7 +218,9 @@ impl ShardMachine {
         if self.minority || (self.takes_part() && self.agreement != Agreement::Full) {
             return Some("not all participants have agreed on the placement".to_owned());
         }
-        if (0..).zip(&self.slots).any(|(shard, slot)| self.is_misplaced(slot) && !self.awaits_retry(shard, slot)) {
+        // The pin of a slow move hides its target.
+        let is_moving = |slot: &Slot| self.is_misplaced(slot) || self.is_pinned_by_peer(slot);
+        if (0..).zip(&self.slots).any(|(shard, slot)| is_moving(slot) && !self.awaits_retry(shard, slot)) {
             return Some("shards are moving".to_owned());
         }
         let load = self.slots.iter().filter_map(|slot| slot.load).map(|load| u128::from(load.per_minute())).sum();

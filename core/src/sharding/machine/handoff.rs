@@ -21,6 +21,10 @@ pub(super) struct Slot {
     pub(super) target: Option<Peer>,
     /// Whether the target differs from the one in the placement by count.
     pub(super) moved_for_load: bool,
+    /// The instance that the shard is leaving in an [optional](super::optional) move.
+    pub(super) giver: Option<Arc<str>>,
+    /// The instance to which the shard returns if it fails to load after such a move.
+    pub(super) fallback: Option<Arc<str>>,
     /// The latest load that an owner has measured, if the table is balanced.
     pub(super) load: Option<Load>,
     /// The live peer with the latest claim to the shard.
@@ -99,7 +103,7 @@ impl ShardMachine {
     }
 
     /// Returns `true` if the shard should run on this node.
-    fn is_target(&self, shard: u32) -> bool {
+    pub(super) fn is_target(&self, shard: u32) -> bool {
         let target = self.slots[shard as usize].target.as_ref();
         target.is_some_and(|target| target.id == self.config.own.id) || self.reclaims.is_due(shard)
     }
@@ -111,6 +115,9 @@ impl ShardMachine {
         let mut wanted = Vec::new();
         for shard in 0..self.config.shards {
             let is_target = self.is_target(shard);
+            let may_keep = self.may_keep(&self.slots[shard as usize]);
+            // A stop cannot be called off, so even an optional move must end a shard that is stuck in it.
+            let stop_time = timeout / 2 + if may_keep { self.config.stuck.after } else { Duration::ZERO };
             let slot = &mut self.slots[shard as usize];
             let serving_since = slot.run.as_ref().and_then(|run| run.serving_since);
             let is_served = serving_since.is_some_and(|since| now >= since + RESTART_DELAY) || slot.holder.is_some();
@@ -131,14 +138,15 @@ impl ShardMachine {
                 slot.waiting_since = slot.waiting_since.max(Some(holder.changed_at));
             }
             // A better balance does not justify a second owner beside a silent one.
-            if is_waiting && is_target && self.balancer.is_replanned && self.rules.has(Rule::NoTakeoverForLoad) {
+            let is_for_load = self.balancer.is_replanned || slot.giver.is_some();
+            if is_waiting && is_target && is_for_load && self.rules.has(Rule::NoTakeoverForLoad) {
                 slot.waiting_since = Some(now);
             }
             let overdue = slot.waiting_since.is_some_and(|since| now >= since + timeout);
             let is_free = slot.holder.is_none();
             let may_start = is_waiting && now >= slot.restart_at;
             match slot.run.as_ref().map(|run| run.phase) {
-                None if !may_start || !may_start_shards => {}
+                None if !may_start || !may_start_shards || self.awaits_lender(shard) => {}
                 None if self.leases.is_some() => wanted.extend(is_free.then_some(shard)),
                 None if self.awaits_owner(shard) => {}
                 None => {
@@ -147,13 +155,13 @@ impl ShardMachine {
                         self.start(shard, 0, None);
                     }
                 }
-                Some(Phase::Running) if !is_target => {
+                Some(Phase::Running) if !is_target && !may_keep => {
                     if let Some(reason) = self.stop_reason(now, shard, overdue) {
                         self.outputs.push_back(Output::Stop(shard, reason));
                         self.set_phase(shard, Phase::Stopping(now));
                     }
                 }
-                Some(Phase::Stopping(since)) if now >= since + timeout / 2 => {
+                Some(Phase::Stopping(since)) if now >= since + stop_time => {
                     self.set_phase(shard, Phase::Cancelled(now));
                 }
                 Some(Phase::Cancelled(since)) if now >= since + timeout / 10 => self.give_up(now, shard),
@@ -174,8 +182,15 @@ impl ShardMachine {
             let is_last = self.leaving_since.is_some() && !self.expects_successor();
             return (must_leave || is_last).then_some(StopReason::Shutdown);
         };
-        // Wait until the target can start the shard. Stopping earlier would only leave the shard without an owner for
-        // longer.
+        let is_due = self.is_handoff_due(now, shard, &target, overdue);
+        let may_stop = if is_due { self.admit_stop(now, shard, &target) } else { must_leave };
+        may_stop.then_some(StopReason::Handoff(target))
+    }
+
+    /// Returns `true` if the target can start the shard. Stopping earlier would only leave the shard without an owner
+    /// for longer.
+    pub(super) fn is_handoff_due(&mut self, now: Duration, shard: u32, target: &Peer, overdue: bool) -> bool {
+        let slot = &self.slots[shard as usize];
         let target_agrees =
             self.roster.members.get(&target.id).map(|member| &member.claim).is_some_and(|claim| match self.pairwise {
                 true => claim.ready && View::same_members(claim.view, self.view),
@@ -184,13 +199,11 @@ impl ShardMachine {
         // If a peer still claims the shard, keep this node's claim until that peer has seen it. Otherwise the peer
         // would keep running the shard with outdated state.
         let is_sole_owner = slot.holder.is_none() || overdue;
-        let is_due = self.agreement > Agreement::Pending
+        self.agreement > Agreement::Pending
             && target_agrees
             && is_sole_owner
             && !self.awaits_probes()
-            && (self.leases.is_none() || self.has_turn(now, &target));
-        let may_stop = if is_due { self.admit_stop(now, shard, &target) } else { must_leave };
-        may_stop.then_some(StopReason::Handoff(target))
+            && (self.leases.is_none() || self.has_turn(now, target))
     }
 
     /// Handles a task that ignores its cancellation. With leases, abandons the session, so that other nodes can take
@@ -265,6 +278,7 @@ impl ShardMachine {
 
     fn start(&mut self, shard: u32, epoch: u64, tenure: Option<Tenure>) {
         let origin = self.origin(shard);
+        self.borrow_state(shard, &origin);
         let slot = &mut self.slots[shard as usize];
         let own = &self.config.own;
         if let Some((previous, _)) = slot.last.as_ref().filter(|(previous, _)| previous.id != own.id) {
@@ -280,6 +294,7 @@ impl ShardMachine {
             must_reload: false,
         });
         slot.last = Some((own.clone(), self.config.incarnation));
+        slot.giver = None;
         slot.epoch = epoch;
         slot.unclean = false;
         slot.waiting_since = None;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Endpoint;
+use super::{Admission, Endpoint};
 use crate::sharding::claim::{Board, Publication};
 use crate::sharding::leases::{Lane, LeaseOrder, Request, Response, Side};
 use crate::sharding::roster::RingView;
@@ -68,6 +68,10 @@ pub enum Output {
         /// How the previous owner's run ended.
         origin: Origin,
     },
+    /// Set the new work that a running shard admits. Other work waits as if the shard were in transit.
+    Admit(u32, Admission),
+    /// Let this shard handle its queued tells before the other shards handle theirs.
+    Favour(Option<u32>),
     /// Ask a shard to stop.
     Stop(u32, StopReason),
     /// Give a stopping shard its stop signal now, even if it has unfinished requests.
@@ -99,6 +103,8 @@ pub enum Output {
         /// The loads that justify the move.
         reason: String,
     },
+    /// Log that this node has called off a shard's move for load, for this reason.
+    CalledOff(u32, &'static str),
     /// Inform the application.
     Event(ShardingEvent),
 }

@@ -74,7 +74,8 @@ impl ShardMachine {
         }
 
         let phases = self.slots.iter().filter_map(|slot| Some(slot.run.as_ref()?.phase));
-        let stopping = phases.filter(|phase| matches!(phase, Phase::Stopping(at) if now < *at + SLOW_STOP)).count();
+        let stopping = phases.filter(|phase| matches!(phase, Phase::Stopping(at) if now < *at + SLOW_STOP)).count()
+            + self.drains.closed_since().filter(|at| now < *at + SLOW_STOP).count();
         let by_count = FIRST_STOPS + GROWTH * pace.stops.saturating_sub(stopping);
         let mean_size = pace.bytes / pace.states.max(1);
         pace.room = by_count.min(budget.div_ceil(mean_size.max(1))).saturating_sub(stopping);

@@ -176,6 +176,11 @@ impl ShardMachine {
         }
     }
 
+    pub(super) fn is_pinned_by_peer(&self, slot: &Slot) -> bool {
+        let holder = slot.holder.as_ref().and_then(|holder| self.roster.members.get(&holder.id));
+        holder.is_some_and(|holder| holder.claim.notes.port.pins)
+    }
+
     /// Restores the targets of the placement.
     pub(super) fn unpin_shards(&mut self) {
         for (shard, target) in self.ports.displaced.drain(..) {
@@ -187,7 +192,7 @@ impl ShardMachine {
         PortNotes {
             probes: self.config.message_port.is_some(),
             blocked: self.ports.is_blocked,
-            pins: self.pins_shards(),
+            pins: self.pins_shards() || self.has_slow_move(),
             reached: self.ports.tags(Result::is_ok),
             unreached: self.ports.tags(Result::is_err),
         }

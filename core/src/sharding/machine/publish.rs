@@ -147,6 +147,7 @@ impl ShardMachine {
             isolated: self.was_isolated(),
             port: self.port_notes(),
             balance: self.balance_notes(),
+            loans: self.loans.notes(),
             ..self.store_notes()
         };
         Claim {

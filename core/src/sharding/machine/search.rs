@@ -155,7 +155,7 @@ impl ShardMachine {
         sources.filter(|source| source.has_chunks || !query.is_takeover).collect()
     }
 
-    fn source(&self, member: &Member, patience: Duration) -> Option<Source> {
+    pub(super) fn source(&self, member: &Member, patience: Duration) -> Option<Source> {
         Some(Source { endpoint: self.endpoint(&member.peer.id)?, has_chunks: member.claim.notes.paces, patience })
     }
 }

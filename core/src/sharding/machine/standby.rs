@@ -62,9 +62,10 @@ pub(super) fn doubled(first: Duration, times: u32, longest: Duration) -> Duratio
 
 impl ShardMachine {
     pub(super) fn on_serving(&mut self, now: Duration, shard: u32) {
-        if let Some(Slot { run: Some(run), failed, .. }) = self.slots.get_mut(shard as usize) {
+        if let Some(Slot { run: Some(run), failed, fallback, .. }) = self.slots.get_mut(shard as usize) {
             run.serving_since = Some(now);
             *failed = None;
+            *fallback = None;
             self.standby.loaded_at = Some(now);
             self.standby.failing = None;
         }

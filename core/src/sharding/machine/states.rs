@@ -38,7 +38,7 @@ pub(super) struct States {
 /// A state that waits for the next run of its shard.
 #[derive(Debug)]
 pub(super) struct Offer {
-    id: u64,
+    pub(super) id: u64,
     state: State,
     /// The epoch of the run that left the state, or 0 without leases.
     run_epoch: u64,
@@ -50,7 +50,7 @@ pub(super) struct Offer {
     /// Whether the run stopped with `Shutdown`, and so knew that no other run might follow.
     is_shut_down: bool,
     /// Whether a peer may have received the state.
-    was_requested: bool,
+    pub(super) was_requested: bool,
     /// Whether several peers may have received it.
     is_contested: bool,
     /// The number of bytes that are known to have arrived.
@@ -90,6 +90,16 @@ impl Offer {
         // A reader that was cut off may take itself for the last owner. The epochs then show which run came before it.
         let is_next_run = self.run_epoch > 0 && query.epoch == self.run_epoch.saturating_add(1);
         (follows && query.epoch <= self.epoch.saturating_add(1)) || (is_next_run && has_no_rival)
+    }
+
+    /// Removes the traces of a peer whose run has ended without using this state.
+    pub(super) fn forget_reader(&mut self, now: Duration, id: &str) {
+        if self.query.take_if(|query| query.reader == id).is_some() {
+            self.was_requested = self.is_contested;
+        }
+        self.readers.remove(id);
+        self.claimants.remove(id);
+        self.claimed_at = (!self.claimants.is_empty()).then_some(now);
     }
 
     /// Records that the run of the latest query waits for this state.
@@ -170,8 +180,13 @@ impl ShardMachine {
             Verb::OPEN_STATE => return self.open_state(now, shard, from_payload(payload)?),
             Verb::READ_STATE => return self.read_state(now, shard, from_payload(payload)?),
             Verb::FETCH_STATE => return self.whole_state(shard),
-            Verb::CONFIRM_STATE => self.confirm_state(now, shard, from_payload(payload)?)?,
-            Verb::DISCARD_STATE => self.finish_transfer(now, shard),
+            Verb::CONFIRM_STATE => {
+                let id = from_payload(payload)?;
+                self.confirm_state(now, shard, id)?;
+                self.loans.end(id);
+            }
+            Verb::CONFIRM_LOAN => self.confirm_loan(now, shard, from_payload(payload)?)?,
+            Verb::DISCARD_STATE => _ = self.finish_transfer(now, shard),
             Verb::REPORT_STATE => {
                 let failure: Option<String> = from_payload(payload)?;
                 self.states.unreported.remove(&shard);
@@ -244,25 +259,23 @@ impl ShardMachine {
         Ok(state.unwrap_or(Bytes::from_static(LOST)))
     }
 
-    fn confirm_state(&mut self, now: Duration, shard: u32, id: u64) -> Result<(), String> {
+    /// Awards a state to the run that has fetched it. Returns the offer, unless the request is a repetition.
+    pub(super) fn confirm_state(&mut self, now: Duration, shard: u32, id: u64) -> Result<Option<Offer>, String> {
         if self.states.awarded.get(&shard) == Some(&id) {
             return Err("another run has taken the state".to_owned());
         }
-        let Some(offer) = self.states.offers.get(&shard).filter(|offer| offer.id == id) else { return Ok(()) };
+        let Some(offer) = self.states.offers.get(&shard).filter(|offer| offer.id == id) else { return Ok(None) };
         if offer.is_contested {
             self.states.awarded.insert(shard, id);
         }
         if self.losses.is_departing() && offer.size() > 0 {
             self.states.unreported.insert(shard, now);
         }
-        self.finish_transfer(now, shard);
-        Ok(())
+        Ok(self.finish_transfer(now, shard))
     }
 
-    fn finish_transfer(&mut self, now: Duration, shard: u32) {
-        if let Some(offer) = self.states.offers.remove(&shard) {
-            self.pace.record_delivery(now, offer.in_transit());
-        }
+    fn finish_transfer(&mut self, now: Duration, shard: u32) -> Option<Offer> {
+        self.states.offers.remove(&shard).inspect(|offer| self.pace.record_delivery(now, offer.in_transit()))
     }
 
     /// Discards the states that their shards' new owners no longer wait for, and all states once the node has left.
@@ -277,7 +290,7 @@ impl ShardMachine {
         let mut expired = Vec::new();
         for (&shard, offer) in &mut self.states.offers {
             let slot = &self.slots[shard as usize];
-            if slot.is_held() {
+            if slot.is_held() || (self.stage != Stage::Left && self.loans.is_borrowed(shard, &self.roster)) {
                 continue;
             }
             if now >= offer.since + timeout {

@@ -5,15 +5,16 @@ use std::time::Duration;
 use rand::RngExt as _;
 
 use super::histories::{Faults, NODES, finish, inject};
+use super::transfers::Transfers;
 use super::world::{World, ms};
 use crate::sharding::rules::Rule;
-use crate::sharding::{Input, LoadShares, ShardMachine, place};
+use crate::sharding::{Input, LoadShares, place};
 use crate::test_support::seeds::{assert_total, repetitions, seeds};
 
 const ROUND: Duration = ms(1000);
 
 /// Returns a running fleet without load.
-fn idle(seed: u64, nodes: usize, adjust: impl FnOnce(&mut World)) -> World {
+pub(super) fn idle(seed: u64, nodes: usize, adjust: impl FnOnce(&mut World)) -> World {
     let mut world = World::new(seed, nodes, false);
     world.config.shards = 40;
     world.config.balance_round = Some(ROUND);
@@ -22,7 +23,7 @@ fn idle(seed: u64, nodes: usize, adjust: impl FnOnce(&mut World)) -> World {
 }
 
 /// Makes the shards that a node runs now five times as costly as the others.
-fn heat(world: &mut World, node: usize) {
+pub(super) fn heat(world: &mut World, node: usize) {
     let hot = world.history.held_by(node);
     world.costs = (0..world.config.shards).map(|shard| if hot.contains(&shard) { 500 } else { 100 }).collect();
 }
@@ -44,13 +45,9 @@ fn is_placed_by_load(world: &World, observer: usize) -> bool {
     world.status(observer).shards.iter().any(|shard| shard.moved_for_load)
 }
 
-fn machine(world: &mut World, node: usize) -> &mut ShardMachine {
-    world.nodes[node].machine.as_mut().unwrap()
-}
-
-fn set_paused(world: &mut World, node: usize, paused: bool) -> Result<(), String> {
+pub(super) fn set_paused(world: &mut World, node: usize, paused: bool) -> Result<(), String> {
     let now = world.now;
-    machine(world, node).set_balancing_paused(now, paused)
+    world.machine(node).set_balancing_paused(now, paused)
 }
 
 fn blocker(world: &World) -> String {
@@ -82,9 +79,9 @@ fn one_participant_without_balancing_restores_the_placement_by_count() {
 fn the_plan_and_a_pause_outlast_all_carriers_and_then_all_other_nodes() {
     let mut world = balanced(6);
     set_paused(&mut world, 4, true).unwrap();
-    assert_eq!(machine(&mut world, 4).agreed_pause(), None);
+    assert_eq!(world.machine(4).agreed_pause(), None);
     world.advance(5 * ROUND);
-    assert_eq!(machine(&mut world, 4).agreed_pause(), Some(true));
+    assert_eq!(world.machine(4).agreed_pause(), Some(true));
     let before = owners(&world);
 
     heat(&mut world, 2);
@@ -109,11 +106,11 @@ fn the_latest_pause_wins_after_a_partition_and_a_slow_clock_can_end_it() {
     world.advance(ROUND);
     set_paused(&mut world, 1, true).unwrap();
     world.advance(30 * ROUND);
-    assert_eq!(machine(&mut world, 0).agreed_pause(), Some(true));
+    assert_eq!(world.machine(0).agreed_pause(), Some(true));
 
-    machine(&mut world, 2).set_balancing_paused(Duration::ZERO, false).unwrap();
+    world.machine(2).set_balancing_paused(Duration::ZERO, false).unwrap();
     world.advance(5 * ROUND);
-    assert_eq!(machine(&mut world, 0).agreed_pause(), Some(false));
+    assert_eq!(world.machine(0).agreed_pause(), Some(false));
 }
 
 #[test]
@@ -188,11 +185,11 @@ fn a_move_for_load_takes_no_shard_from_a_silent_owner() {
 
 /// Returns the running node with the smallest id.
 fn planner(world: &World) -> Option<usize> {
-    (0..NODES).filter(|node| world.nodes[*node].machine.is_some()).min_by_key(|node| &world.nodes[*node].id)
+    (0..world.nodes.len()).filter(|node| world.nodes[*node].machine.is_some()).min_by_key(|node| &world.nodes[*node].id)
 }
 
 /// Advances until just after the planner has a new plan. Returns that node, or `None` after eight rounds.
-fn await_plan(world: &mut World) -> Option<usize> {
+pub(super) fn await_plan(world: &mut World) -> Option<usize> {
     let node = planner(world)?;
     let generation = |world: &World| world.nodes[node].machine.as_ref()?.plan_generation();
     let before = generation(world);
@@ -202,12 +199,23 @@ fn await_plan(world: &mut World) -> Option<usize> {
     })
 }
 
+/// Gives the shards of one node a backlog or a long handler.
+pub(super) fn occupy_a_node(world: &mut World) {
+    let until = world.now + world.random(15_000);
+    let node = &mut world.nodes[world.rng.random_range(0..NODES)];
+    match world.rng.random() {
+        true => node.backlog_until = until,
+        false => node.busy_until = until,
+    }
+}
+
 /// Runs a history in which faults follow new plans. Returns the number of those plans.
 fn run(seed: u64, leases: bool, faults: Faults) -> Result<usize, String> {
     let mut world = World::new(seed, NODES, leases);
     world.config.shards = 12;
     world.config.balance_round = Some(ROUND);
     world.config.message_port = (seed % 3 == 1).then_some(1);
+    world.transfers = world.config.message_port.map(|_| Transfers::with_cuts(0.2));
     let mut world = world.started();
     world.unreliable = faults == Faults::All;
 
@@ -215,6 +223,7 @@ fn run(seed: u64, leases: bool, faults: Faults) -> Result<usize, String> {
     while world.now < ms(70_000) {
         let most = [1000, 1000, u64::MAX][world.rng.random_range(0..3)];
         world.costs = (0..12).map(|_| most >> world.rng.random_range(0..most.ilog2())).collect();
+        occupy_a_node(&mut world);
         let planner = await_plan(&mut world);
         plans += usize::from(planner.is_some());
         let delay = world.random(400);
@@ -234,7 +243,11 @@ fn run(seed: u64, leases: bool, faults: Faults) -> Result<usize, String> {
         }
     }
     world.costs.fill(0);
-    finish(&mut world, faults).map(|_| plans)
+    finish(&mut world, faults)?;
+    match world.transfers.map_or(0, |transfers| transfers.used_twice) {
+        0 => Ok(plans),
+        count => Err(format!("{count} states were in two runs")),
+    }
 }
 
 fn holds(leases: bool, faults: Faults) {

@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::moves::{self, Strikes};
+use super::transfers::{Fetch, Progress, Transfers};
 use super::{Store, is_backed};
 use crate::clock::Now;
 use crate::kv::Mergeable as _;
@@ -40,6 +41,11 @@ enum Event {
     /// A request reaches the store, even if its sender has died or given up.
     Apply(u64, usize, Request),
     Reply(u64, Side, Lane, Response),
+    Fetch {
+        shard: u32,
+        run: u64,
+        fetch: Box<Fetch>,
+    },
     Work {
         shard: u32,
         run: u64,
@@ -65,6 +71,8 @@ struct App {
     value: u64,
     writing: bool,
     stopping: bool,
+    is_fetching: bool,
+    reason: Option<StopReason>,
 }
 
 #[derive(Default)]
@@ -91,6 +99,12 @@ pub(super) struct Node {
     pub(super) detection_lag: Duration,
     pub(super) catching_up: bool,
     pub(super) paused_until: Duration,
+    /// Until when the node's shards have a backlog, which shrinks by a tell a second.
+    pub(super) backlog_until: Duration,
+    /// Until when they are inside a handler.
+    pub(super) busy_until: Duration,
+    /// The shards that turn new work away.
+    pub(super) closed: BTreeSet<u32>,
     pub(super) hung_until: Duration,
     pub(super) store_cut_until: Duration,
     pub(super) store_slow_until: Duration,
@@ -115,7 +129,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    fn local(&self, time: Duration) -> Duration {
+    pub(super) fn local(&self, time: Duration) -> Duration {
         time * self.rate / 1000
     }
 
@@ -147,6 +161,8 @@ pub(super) struct World {
     pub(super) stale_resumptions: Vec<u32>,
     /// The cost that each shard charges per sample. Shards are not sampled while this is empty.
     pub(super) costs: Vec<u64>,
+    /// If set, shards hand over states.
+    pub(super) transfers: Option<Transfers>,
     /// The node that last started each shard.
     last_starters: BTreeMap<u32, usize>,
     queue: BTreeMap<(Duration, u64), (usize, u64, Event)>,
@@ -175,6 +191,7 @@ impl World {
                 lease_stores: Vec::new(),
                 epoch_base: 0,
                 handoff_timeout: ms(if leases { 12_000 } else { 30_000 }),
+                max_wait: ms(10_000),
                 stop_in_minority: false,
                 stop_before_lapse: true,
                 stuck: crate::sharding::StuckPolicy::DEFAULT,
@@ -189,6 +206,7 @@ impl World {
             publications: 0,
             stale_resumptions: Vec::new(),
             costs: Vec::new(),
+            transfers: None,
             last_starters: BTreeMap::new(),
             queue: BTreeMap::new(),
             serial: 0,
@@ -307,6 +325,10 @@ impl World {
         self.now = end;
     }
 
+    pub(super) fn machine(&mut self, node: usize) -> &mut ShardMachine {
+        self.nodes[node].machine.as_mut().unwrap()
+    }
+
     pub(super) fn status(&self, node: usize) -> ShardingStatus {
         self.nodes[node].machine.as_ref().unwrap().status()
     }
@@ -359,7 +381,7 @@ impl World {
     fn dispatch(&mut self, index: usize, life: u64, event: Event) {
         let now = self.now;
         let node = &mut self.nodes[index];
-        let is_app = matches!(event, Event::Work { .. } | Event::Finish { .. });
+        let is_app = matches!(event, Event::Fetch { .. } | Event::Work { .. } | Event::Finish { .. });
         let resumes = if is_app { node.paused_until.max(node.hung_until) } else { node.paused_until };
         match event {
             Event::Apply(id, store, request) => {
@@ -409,6 +431,12 @@ impl World {
                     self.step(index, Some(Input::Board(board)));
                 }
             }
+            Event::Fetch { shard, run, fetch } => {
+                let is_held = self.config.lease.is_none() || node.local(now) < node.lease_until;
+                if is_held && node.apps.get(&shard).is_some_and(|app| app.run == run && app.is_fetching) {
+                    self.continue_fetch(index, shard, run, *fetch);
+                }
+            }
             Event::Work { shard, run } => {
                 let is_held = self.config.lease.is_none() || node.local(now) < node.lease_until;
                 let Some(app) = node.apps.get_mut(&shard).filter(|app| app.run == run && !app.stopping) else { return };
@@ -421,10 +449,15 @@ impl World {
                 self.schedule(ms(400), index, Event::Work { shard, run });
             }
             Event::Finish { shard, run, clean } => match node.apps.get(&shard).filter(|app| app.run == run) {
-                Some(app) if clean && app.writing => {
+                Some(app) if clean && (app.writing || app.is_fetching) => {
                     _ = self.schedule(ms(20), index, Event::Finish { shard, run, clean });
                 }
-                Some(_) => {
+                Some(app) => {
+                    if let Some(reason) = app.reason.as_ref().filter(|_| clean && self.transfers.is_some()) {
+                        let local = node.local(now);
+                        node.machine.as_mut().unwrap().offer_state(local, shard, Ok(run.to_string().into()), reason);
+                    }
+                    node.closed.remove(&shard);
                     node.apps.remove(&shard);
                     self.history.end(now, index, shard);
                     self.step(index, Some(Input::Stopped { shard, clean }));
@@ -432,6 +465,26 @@ impl World {
                 None => {}
             },
         }
+    }
+
+    fn continue_fetch(&mut self, index: usize, shard: u32, run: u64, fetch: Fetch) {
+        match self.fetch(index, shard, fetch) {
+            Progress::After(delay, fetch) => {
+                _ = self.schedule(delay, index, Event::Fetch { shard, run, fetch: fetch.into() })
+            }
+            Progress::Serve => self.begin_work(index, shard, run),
+            Progress::Returned => {
+                self.nodes[index].apps.remove(&shard);
+                self.history.end(self.now, index, shard);
+                self.input(index, Input::Stopped { shard, clean: true });
+            }
+        }
+    }
+
+    fn begin_work(&mut self, index: usize, shard: u32, run: u64) {
+        self.nodes[index].apps.get_mut(&shard).unwrap().is_fetching = false;
+        self.input(index, Input::Serving(shard));
+        self.schedule(Duration::ZERO, index, Event::Work { shard, run });
     }
 
     fn round(&mut self, index: usize) {
@@ -490,6 +543,12 @@ impl World {
         if !self.costs.is_empty() {
             machine.observe(local, |shard| Sample { cost: Some(self.costs[shard as usize]), ..Sample::default() });
         }
+        let tells = node.backlog_until.saturating_sub(now).as_secs() as usize;
+        machine.observe_backlogs(|_| Backlog {
+            tells,
+            has_requests: false,
+            has_work: tells > 0 || now < node.busy_until,
+        });
         machine.step(local);
         let outputs: Vec<_> = std::iter::from_fn(|| machine.poll_output()).collect();
         let deadline = machine.next_deadline();
@@ -529,10 +588,16 @@ impl World {
                     self.stale_resumptions.push(shard);
                 }
                 let value = self.history.begin(now, index, shard, epoch);
-                node.apps.insert(shard, App { run: id, epoch, value, writing: false, stopping: false });
-                node.starts.push((shard, origin));
-                self.input(index, Input::Serving(shard));
-                self.schedule(Duration::ZERO, index, Event::Work { shard, run: id });
+                node.apps.insert(
+                    shard,
+                    App { run: id, epoch, value, writing: false, stopping: false, is_fetching: true, reason: None },
+                );
+                node.starts.push((shard, origin.clone()));
+                if self.transfers.is_none() {
+                    return self.begin_work(index, shard, id);
+                }
+                let fetch = Fetch::Search(self.machine(index).plan_search(shard, epoch, &origin)).into();
+                self.schedule(Duration::ZERO, index, Event::Fetch { shard, run: id, fetch });
             }
             Output::Stop(shard, _) | Output::Cancel(shard) => {
                 if matches!(&output, Output::Stop(_, StopReason::Handoff(peer)) if peer.id == node.id) {
@@ -541,6 +606,8 @@ impl World {
                 let clean = matches!(output, Output::Stop(..));
                 let Some(app) = node.apps.get_mut(&shard) else { return };
                 app.stopping = true;
+                app.is_fetching &= clean;
+                app.reason = if let Output::Stop(_, reason) = output { Some(reason) } else { None };
                 let run = app.run;
                 if !clean {
                     self.history.end(now, index, shard);
@@ -593,7 +660,10 @@ impl World {
                 self.schedule(delay, index, Event::Input(Input::Probed { incarnation, result }));
             }
             Output::Planned { reason, .. } => node.log.push(reason),
-            Output::Hurry(_) | Output::Losses(_) | Output::Table(_) => {}
+            Output::CalledOff(_, reason) => node.log.push(reason.to_owned()),
+            Output::Admit(shard, Admission::All) => _ = node.closed.remove(&shard),
+            Output::Admit(shard, _) => _ = node.closed.insert(shard),
+            Output::Favour(_) | Output::Hurry(_) | Output::Losses(_) | Output::Table(_) => {}
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use annulus_core::sharding::frame::{Verb, to_payload};
-use annulus_core::sharding::transfer::{CHUNK, LOST, Manifest, Position, Query, WINDOW};
+use annulus_core::sharding::transfer::{CHUNK, LOST, Manifest, Position, Query, Receipt, WINDOW};
 use annulus_core::sharding::{Failure, SearchStep, Source, State};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -78,8 +78,34 @@ pub(super) struct Fetch<'a> {
 }
 
 impl Fetch<'_> {
-    pub(super) async fn state(&self) -> Fetched {
-        self.find().await.unwrap_or_else(|fault| State::Err(fault.text.into_owned()).into())
+    /// Returns `None` if the state did not arrive, and its lender takes the shard back.
+    pub(super) async fn state(&self) -> Option<Fetched> {
+        let found = tokio::select! {
+            biased;
+            found = self.find() => found,
+            () = self.return_when_stalled() => return None,
+        };
+        match found {
+            Ok(fetched) => Some(fetched),
+            Err(_) if self.return_state() => None,
+            Err(fault) => Some(State::Err(fault.text.into_owned()).into()),
+        }
+    }
+
+    fn return_state(&self) -> bool {
+        self.table.machine.lock().return_state(self.run.shard)
+    }
+
+    /// Completes when a borrowed state was returned, because its lender has stopped sending.
+    async fn return_when_stalled(&self) {
+        let lender = self.table.machine.lock().lender(self.run.shard);
+        let Some(lender) = lender else { return std::future::pending().await };
+        let download = self.exchange.downloads.join(&lender);
+        let is_stalled = || download.progress_at.lock().elapsed() >= lender.patience;
+        sleep(lender.patience).await;
+        while !(is_stalled() && self.return_state()) {
+            sleep(CHECK_INTERVAL).await;
+        }
     }
 
     async fn find(&self) -> Result<Fetched, Fault> {
@@ -97,7 +123,8 @@ impl Fetch<'_> {
                         sources.iter().map(|source| self.open(source, &query, now + source.patience)).collect();
                     join_all(attempts).await
                 }
-                SearchStep::Finish(state) => return Ok(state.into()),
+                SearchStep::Finish(Ok(bytes)) => return Ok(State::Ok(bytes).into()),
+                SearchStep::Finish(Err(cause)) => return Err(Fault::new(Kind::Unavailable, cause)),
             };
             let failure = |fault: Fault| Failure { kind: fault.kind, text: fault.text.into_owned() };
             let chosen = search.choose(responses.into_iter().map(|response| response.map_err(failure)));
@@ -129,11 +156,25 @@ impl Fetch<'_> {
         // Keep the state first, because this run can be cancelled after the peer has freed its copy.
         let state = manifest.lost.map_or_else(|| Ok(Bytes::from(bytes)), Err);
         self.table.machine.lock().keep_state(self.table.clock.now(), self.run.shard, state.clone());
-        let verb = if source.has_chunks { Verb::CONFIRM_STATE } else { Verb::DISCARD_STATE };
+        let receipt = self.table.machine.lock().receipt(self.run.shard, &source, manifest.id);
         let deadline = Instant::now() + self.table.handoff_timeout;
-        match self.insist(&source, deadline, || self.request(&source, verb, &manifest.id, deadline)).await {
+        match self.insist(&source, deadline, || self.confirm(&source, manifest.id, receipt, deadline)).await {
             Err(fault) if !self.table.machine.lock().may_use_unconfirmed(fault.kind) => Err(fault),
             _ => Ok(Fetched { state, report_to: manifest.wants_report.then_some(source) }),
+        }
+    }
+
+    async fn confirm(
+        &self,
+        source: &Source,
+        id: u64,
+        receipt: Option<Receipt>,
+        deadline: Instant,
+    ) -> Result<Vec<u8>, Fault> {
+        let verb = if source.has_chunks { Verb::CONFIRM_STATE } else { Verb::DISCARD_STATE };
+        match receipt {
+            Some(receipt) => self.request(source, Verb::CONFIRM_LOAN, &receipt, deadline).await,
+            None => self.request(source, verb, &id, deadline).await,
         }
     }
 

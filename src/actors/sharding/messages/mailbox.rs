@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Waker};
 
-use annulus_core::sharding::Shedder;
+use annulus_core::sharding::{Backlog, Shedder};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -43,12 +43,29 @@ struct State {
     shedder: Option<Shedder>,
     /// The id of the latest ask that found the overloaded shard idle.
     exempt: u64,
+    /// The id of the latest ask.
+    last_ask: u64,
+    /// Set while a neighbour's backlog comes first. Holds the length of the queue at which this one continues anyway.
+    gives_way_below: Option<usize>,
 }
 
 impl State {
     fn has_shallower_than(&self, depth: u8) -> bool {
         self.unfinished_by_depth.range(..depth).any(|(_, count)| *count > 0)
             || self.queue.iter().any(|queued| queued.depth < depth)
+    }
+
+    /// Returns `true` if the queued tells must wait for a neighbour. They never delay an ask, which the neighbour may
+    /// be waiting for.
+    #[cold]
+    fn gives_way(&mut self) -> bool {
+        self.gives_way_below.take_if(|limit| !(1..*limit).contains(&self.queue.len()));
+        let gives_way =
+            self.gives_way_below.is_some() && self.queue.front().is_some_and(|first| first.id > self.last_ask);
+        if let Some(shedder) = self.shedder.as_mut().filter(|_| gives_way) {
+            shedder.record_ready(Instant::now().into_std());
+        }
+        gives_way
     }
 
     /// Returns `true` if the next message must be refused, because it cannot meet this deadline.
@@ -142,6 +159,9 @@ impl Mailbox {
         state.last_id += 1;
         state.bytes += bytes;
         let id = state.last_id;
+        if deadline.is_some() {
+            state.last_ask = id;
+        }
         let receiver = state.receiver.take();
         let job = pack(message);
         // No caller waits for the handler of a tell, so its depth matters only for ending a drain.
@@ -177,6 +197,10 @@ impl Mailbox {
     /// Returns the oldest message. If there is none, the task is woken when one arrives.
     pub(super) fn pop(&self, cx: &Context<'_>) -> Option<Queued> {
         let mut state = self.state.lock();
+        if state.gives_way_below.is_some() && state.gives_way() {
+            state.receiver = Some(cx.waker().clone());
+            return None;
+        }
         if state.shedder.is_some() {
             Self::shed_late_asks(&mut state);
         }
@@ -211,6 +235,30 @@ impl Mailbox {
         state.queue.is_empty() && state.unfinished == 0
     }
 
+    pub(super) fn backlog(&self) -> Backlog {
+        let state = self.state.lock();
+        Backlog {
+            tells: state.queue.iter().filter(|queued| !queued.job.has_caller()).count(),
+            // A shard that does not wait for a message may be inside a handler.
+            has_work: !state.queue.is_empty() || state.unfinished > 0 || state.receiver.is_none(),
+            has_requests: false,
+        }
+    }
+
+    /// Sets whether a backlog of tells waits for that of a neighbour. A shard that keeps up with its messages does not
+    /// wait, and a mailbox that is less than half full stays so.
+    pub(super) fn give_way(&self, gives_way: bool) {
+        let mut state = self.state.lock();
+        let half = self.max_count / 2;
+        let limit = if state.queue.len() < half { half } else { usize::MAX };
+        state.gives_way_below = (gives_way && state.queue.len() > 1 && !state.is_draining).then_some(limit);
+        let receiver = state.receiver.clone().filter(|_| !state.queue.is_empty());
+        drop(state);
+        if let Some(receiver) = receiver {
+            receiver.wake();
+        }
+    }
+
     pub(super) fn traffic(&self) -> Traffic {
         let state = self.state.lock();
         Traffic {
@@ -234,6 +282,12 @@ impl Mailbox {
     /// messages that the remaining handlers may be [waiting for](super::scope).
     pub(super) fn drain(&self) {
         self.remove(|queued| queued.job.has_caller());
+        self.give_way(false);
+    }
+
+    /// Admits all messages again after [`Mailbox::drain`].
+    pub(super) fn resume(&self) {
+        self.state.lock().is_draining = false;
     }
 
     /// Like [`Mailbox::drain`], but admits no more messages.

@@ -99,11 +99,16 @@ impl Run {
 }
 
 impl Ticket {
-    /// Fetches the previous run's state, if the table has a message port.
-    pub(crate) async fn receive_state(&self) {
+    /// Fetches the previous run's state, if the table has a message port. Returns `false` if the run must end without
+    /// loading, because the previous owner takes the shard back.
+    pub(crate) async fn receive_state(&self) -> bool {
         let Self { table, run, .. } = self;
-        let Some(exchange) = table.messages.get().filter(|exchange| !exchange.mailboxes.is_empty()) else { return };
-        let Fetched { state, report_to } = Box::pin(Fetch { table, exchange, run }.state()).await;
+        let Some(exchange) = table.messages.get().filter(|exchange| !exchange.mailboxes.is_empty()) else {
+            return true;
+        };
+        let Some(Fetched { state, report_to }) = Box::pin(Fetch { table, exchange, run }.state()).await else {
+            return false;
+        };
         table.machine.lock().keep_state(table.clock.now(), run.shard, state.clone());
 
         exchange.mailboxes[run.shard as usize]
@@ -114,6 +119,7 @@ impl Ticket {
         let undecoded = has_data.then(|| "the new owner did not call take_state as it loaded".to_owned());
         let state = RunState { received: Some(state), undecoded, report_to, ..RunState::default() };
         let _ = run.state.set(Mutex::new(state));
+        true
     }
 
     /// Frees the copy that was kept for a failed load, and reports a state that the run does not decode.
