@@ -12,6 +12,7 @@ mod lease_moves;
 mod leases;
 mod leaves;
 mod messages;
+mod mixed_balancing;
 mod namespaces;
 mod owners;
 mod pauses;
