@@ -470,7 +470,7 @@ impl World {
     fn continue_fetch(&mut self, index: usize, shard: u32, run: u64, fetch: Fetch) {
         match self.fetch(index, shard, fetch) {
             Progress::After(delay, fetch) => {
-                _ = self.schedule(delay, index, Event::Fetch { shard, run, fetch: fetch.into() })
+                _ = self.schedule(delay, index, Event::Fetch { shard, run, fetch: fetch.into() });
             }
             Progress::Serve => self.begin_work(index, shard, run),
             Progress::Returned => {
