@@ -50,7 +50,7 @@ pub struct MigrationStatus {
     pub mirrored_total: u64,
     /// The number of failed delivery attempts.
     pub mirror_errors_total: u64,
-    /// The number of queued writes dropped because their key was deleted.
+    /// The number of queued writes dropped because their key was deleted, or their entries were removed.
     pub mirror_dropped_total: u64,
     /// The maximum number of keys that have been in the outbox at once.
     pub outbox_high_water: usize,

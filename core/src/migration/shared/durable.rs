@@ -84,7 +84,7 @@ pub(crate) struct Intent {
 pub(crate) struct Totals {
     pub(crate) mirrored: u64,
     pub(crate) errors: u64,
-    /// Queued writes that were dropped because their key was deleted.
+    /// Queued writes that were dropped because their key was deleted, or their entries were removed.
     pub(crate) dropped: u64,
     pub(crate) flips: u64,
     pub(crate) last_flip_took: Option<Duration>,

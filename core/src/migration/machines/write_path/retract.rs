@@ -84,6 +84,7 @@ pub(crate) fn discarded(shared: &mut Shared, key: &Arc<str>, change: &Value, rem
         && shared.policy.follows(OrderRule::WriterRetracts)
     {
         shared.enqueue_delete(central, key, Deletion::of(undelivered), now);
+        shared.durable.totals.dropped += 1;
     }
     queue(shared, central, key, crossed, Ground::Crossed, now);
 }
