@@ -52,11 +52,17 @@ impl Messages {
 
     /// Returns a future that starts the table on a node.
     pub(crate) fn serve(&self, node: &Node, oracle: &SharedOracle) -> impl Future<Output = ()> + use<> {
-        let load_cost = if node.id() == "node-0" { 100_000 } else { 0 };
+        // Balancing ignores a single burst, so the shards of one node stay busy until the first plan.
+        let charges = if self.is_balanced && node.id() == "node-0" { 20 } else { 0 };
         let load = move |shard: OwnedShard| async move {
-            shard.charge(load_cost);
             let count = Arc::new(AtomicU64::new(shard.take_state().unwrap_or(0)));
             Ok::<_, Infallible>(((shard.clone(), count.clone()), async move {
+                for _ in 0..charges {
+                    shard.charge(5000);
+                    if tokio::time::timeout(10 * SECOND, shard.stopping()).await.is_ok() {
+                        break;
+                    }
+                }
                 shard.stopping().await;
                 shard.hand_over(&count.load(Ordering::Relaxed)).unwrap();
             }))

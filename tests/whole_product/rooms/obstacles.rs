@@ -34,6 +34,16 @@ mod slow {
     }
 
     #[test]
+    fn a_join_during_a_move_keeps_the_tells_that_gave_way() {
+        check(&[4], join_beside_backlog);
+    }
+
+    #[test]
+    fn the_rebalancing_at_a_join_cancels_no_handler() {
+        check(&[4], join_beside_long_handlers);
+    }
+
+    #[test]
     fn shards_avoid_a_cut_link_that_no_node_probes() {
         check(&[8], unprobed_cut);
     }
@@ -133,6 +143,46 @@ fn long_handlers(fleet: &mut Fleet, _: usize) -> Allowed {
     }
     advance_to(fleet, 270 * SECOND);
     assert!(hot.is_relieved(fleet), "the node was not relieved");
+    Allowed::failed_calls()
+}
+
+fn join_beside_backlog(fleet: &mut Fleet, joiner: usize) -> Allowed {
+    fleet.cluster.run(fleet.table(joiner).drain()).unwrap();
+    let hot = HotSpot::new(fleet, &format!("node-{joiner} joins while one works off its tells"));
+    let mut tells_since_plan = 0;
+    for &shard in hot.shards.iter().cycle().take(8 * 230) {
+        tell(fleet, shard, |post| Do::Work(SECOND * 3 / 20, post.into()));
+        fleet.cluster.advance(SECOND / 8);
+        if tells_since_plan > 0 || fleet.table(hot.node).status().shards.iter().any(|shard| shard.moved_for_load) {
+            tells_since_plan += 1;
+        }
+        if tells_since_plan == 8 * 7 {
+            fleet.table(joiner).resume();
+        }
+    }
+    fleet.cluster.advance(100 * SECOND);
+    Allowed::failed_calls()
+}
+
+fn join_beside_long_handlers(fleet: &mut Fleet, joiner: usize) -> Allowed {
+    let with_joiner: Vec<_> = fleet.owners.iter().map(|node| fleet.shards_on(*node)).collect();
+    fleet.cluster.run(fleet.table(joiner).drain()).unwrap();
+    fleet.cluster.advance(10 * SECOND);
+    // The moves of the other shards belong to the join, and keep its deadlines.
+    let mut staying = Vec::new();
+    for (node, shards) in fleet.owners.iter().zip(with_joiner) {
+        staying.extend(fleet.shards_on(*node).into_iter().filter(|shard| shards.contains(shard)));
+    }
+
+    let hot = HotSpot::new(fleet, &format!("node-{joiner} joins during handlers of 28 s"));
+    hot.await_move(fleet);
+    fleet.cluster.advance(10 * SECOND);
+    for shard in staying {
+        tell(fleet, shard, |post| post.after(28 * SECOND));
+    }
+    fleet.cluster.advance(SECOND);
+    fleet.table(joiner).resume();
+    fleet.cluster.advance(60 * SECOND);
     Allowed::failed_calls()
 }
 

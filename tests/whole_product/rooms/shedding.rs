@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulus::sharding::MessageErrorKind;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 
 use super::SECOND;
 use super::fleet::{Fleet, GATEWAY};
@@ -20,6 +20,22 @@ fn an_overloaded_shard_answers_at_its_capacity_and_refuses_the_other_asks() {
             overload(sender, per_second);
         }
     }
+}
+
+#[test]
+fn shedding_ends_while_the_shard_is_idle() {
+    let fleet = Fleet::start(0, World::default());
+    let table = fleet.table(OWNER);
+    let shard = fleet.shards_on(OWNER)[0];
+    let key = (0..).find(|key| table.shard_of(*key) == shard).unwrap();
+    let refused_in_burst = |time: Duration| {
+        let asks = (0..8).map(|_| table.ask_within(key, Atomic(Do::List.after(time)), SECOND));
+        let errors = fleet.cluster.run(join_all(asks)).into_iter().filter_map(Result::err);
+        errors.filter(|error| error.kind() == MessageErrorKind::Full).count()
+    };
+    assert!((0..4).map(|_| refused_in_burst(SERVICE_TIME)).sum::<usize>() > 0);
+    fleet.cluster.advance(15 * SECOND);
+    assert_eq!(refused_in_burst(Duration::ZERO), 0);
 }
 
 fn overload(sender: usize, per_second: u32) {

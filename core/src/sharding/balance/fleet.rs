@@ -36,6 +36,11 @@ impl Fleet {
         self.instances.binary_search_by_key(&id, |one| &*one.peer.id).ok()
     }
 
+    /// Returns the id of a shard's instance in the placement by count.
+    pub(in crate::sharding) fn home(&self, shard: usize) -> Option<&str> {
+        self.homes.get(shard).map(|instance| &*self.instances[*instance].peer.id)
+    }
+
     pub(super) fn weight(&self, instance: usize) -> u128 {
         self.instances[instance].weight.into()
     }

@@ -128,9 +128,12 @@ impl ShardMachine {
         if !self.balancer.is_replanned {
             self.balancer.planner.record_new_members(now);
             self.refuse_waiting_moves();
+            if previous.is_some() {
+                self.keep_extra_moves_optional(&fleet);
+            }
         }
 
-        // The plan and the members can change in one step. Only the moves that the plan causes are optional.
+        // The plan and the members can change in one step. The moves that the plan causes are optional.
         let follows_plan = self.balancer.is_replanned || previous.is_some() || self.stage == Stage::Active;
         if follows_plan && plan.is_some() && plan != previous {
             let before = Plan::targets_under(previous.as_deref(), &fleet);
@@ -146,6 +149,20 @@ impl ShardMachine {
             slot.fallback.take_if(|_| !self.balancer.is_replanned);
         }
         self.balancer.fleet = fleet;
+    }
+
+    /// Names the current targets as givers, except where the placement by count moves the shard in the new `fleet` too.
+    /// Those moves keep their deadlines, unless balancing has delayed this node's tells.
+    fn keep_extra_moves_optional(&mut self, fleet: &Fleet) {
+        let has_delayed_tells = self.drains.has_delayed_tells(self.now);
+        for (shard, slot) in self.slots.iter_mut().enumerate() {
+            let keeps_home = self.balancer.fleet.home(shard) == fleet.home(shard);
+            if let Some(target) =
+                slot.target.as_ref().filter(|_| keeps_home || (has_delayed_tells && slot.run.is_some()))
+            {
+                slot.giver.get_or_insert_with(|| target.id.clone());
+            }
+        }
     }
 
     /// Records that a new plan takes a shard away from the target `from`.

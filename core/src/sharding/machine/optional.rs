@@ -49,6 +49,8 @@ pub(super) struct Drains {
     moves: BTreeMap<u32, Drain>,
     /// The shard whose backlog comes before those of its neighbours.
     favoured: Option<u32>,
+    /// Until when the neighbours may still work off the tells that they have delayed.
+    delayed_until: Duration,
     /// When a shard last stopped for load.
     stopped_at: Duration,
     /// The moves that were lately called off. A rival plan of the same generation can bring one back.
@@ -84,6 +86,10 @@ enum Stage {
 }
 
 impl Drains {
+    pub(super) fn has_delayed_tells(&self, now: Duration) -> bool {
+        now < self.delayed_until
+    }
+
     /// Returns the times at which the closed shards were closed.
     pub(super) fn closed_since(&self) -> impl Iterator<Item = Duration> {
         self.moves.values().filter(|drain| matches!(drain.stage, Stage::Closed(_))).map(|drain| drain.since)
@@ -191,6 +197,9 @@ impl ShardMachine {
             self.drains.moves.extend(new.map(|drain| (shard, drain)));
         }
         self.drains.favoured = self.drains.favoured.filter(|shard| self.needs_favour(*shard));
+        if self.drains.favoured.is_some() {
+            self.drains.delayed_until = now + self.config.handoff_timeout * CATCH_UP_TIMEOUTS;
+        }
         if self.drains.favoured != favoured {
             self.outputs.push_back(Output::Favour(self.drains.favoured));
         }

@@ -41,7 +41,7 @@ struct State {
     receiver: Option<Waker>,
     /// Set while the shard is overloaded.
     shedder: Option<Shedder>,
-    /// The id of the latest ask that found the overloaded shard idle.
+    /// The id of the latest message that found the overloaded shard idle.
     exempt: u64,
     /// The id of the latest ask.
     last_ask: u64,
@@ -68,15 +68,17 @@ impl State {
         gives_way
     }
 
-    /// Returns `true` if the next message must be refused, because it cannot meet this deadline.
+    /// Returns `true` if the next message must be refused, because it cannot meet its deadline.
     #[cold]
-    fn sheds(&mut self, deadline: Instant) -> bool {
+    fn sheds(&mut self, deadline: Option<Instant>) -> bool {
         let Some(shedder) = &mut self.shedder else { return false };
+        let now = Instant::now().into_std();
         if self.queue.is_empty() && !shedder.is_busy() {
             self.exempt = self.last_id + 1;
+            self.shedder.take_if(|shedder| shedder.is_calm(now));
             return false;
         }
-        !shedder.admits(Instant::now().into_std(), self.queue.len(), deadline.into_std())
+        deadline.is_some_and(|deadline| !shedder.admits(now, self.queue.len(), deadline.into_std()))
     }
 
     /// Removes the first asks while they cannot meet their deadlines. The shard must be about to take a message.
@@ -94,8 +96,6 @@ impl State {
 
         if !self.queue.is_empty() {
             shedder.record_start(now);
-        } else if shedder.is_calm(now) {
-            self.shedder = None;
         }
         late
     }
@@ -153,7 +153,7 @@ impl Mailbox {
                 Fault::fixed(Kind::Full, "the shard's mailbox is full; send less, or raise max_queued"),
             ));
         }
-        if state.shedder.is_some() && deadline.is_some_and(|deadline| state.sheds(deadline)) {
+        if state.shedder.is_some() && state.sheds(deadline) {
             return Err((message, Fault::SHED));
         }
         state.last_id += 1;
