@@ -60,9 +60,9 @@ pub trait Codec: Send + Sync + 'static {
         }
     }
 
-    /// Returns `true` if a new key may keep `bytes` without a merge: they are exactly the encoding of a last-writer-wins
-    /// value with only live, valid entries, and need no admission. Only the built-in codec implements this, and it may
-    /// change.
+    /// Returns `true` if a new key may keep `bytes` without a merge: they are exactly the encoding of a
+    /// last-writer-wins value with only live, valid entries, and need no admission. Only the built-in codec implements
+    /// this, and it may change.
     #[doc(hidden)]
     fn is_packable(&self, bytes: &[u8]) -> bool {
         let _ = bytes;

@@ -4,8 +4,8 @@
 //! slow watcher skips intermediate values but always gets the latest. Changes that a slow prefix watcher skips are
 //! counted; dskit would lose them.
 //!
-//! A change is readable before it is published here. A watch makes its first read and registers under the hub's lock, so
-//! it misses no change.
+//! A change is readable before it is published here. A watch makes its first read and registers under the hub's lock,
+//! so it misses no change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};

@@ -249,8 +249,8 @@ fn wrong_responder(node: &Node, name: &str, summary: &Summary) -> Option<String>
     let is_member = node.members().find(responder).is_some_and(|member| member.is_live());
     (is_member && responder != name).then(|| {
         format!(
-            "advertises an address at which {responder} responds; check its memberlist.advertise_addr and \
-             http.advertise"
+            "advertises an address at which {responder} responds; unless that node has just replaced it, check its \
+             memberlist.advertise_addr and http.advertise"
         )
     })
 }

@@ -3,7 +3,8 @@
 //! A connection to an unreachable host hangs until its deadline. With a single FIFO queue, a few such hosts would block
 //! all writers. Probes to healthy members would then fail too, and those members would be suspected. Therefore:
 //!
-//! * Each destination has its own bounded queue, which drops its oldest packet when full. Gossip is retransmitted anyway.
+//! * Each destination has its own bounded queue, which drops its oldest packet when full. Gossip is retransmitted
+//!   anyway.
 //! * Destinations are served round-robin, each with at most [`MAX_WRITES_PER_DESTINATION`] concurrent writes.
 //! * A destination whose last packet failed gets one write at a time. All such destinations together get at most half
 //!   of the writers, which leaves the other half for healthy destinations.

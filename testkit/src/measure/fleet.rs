@@ -119,7 +119,8 @@ pub fn build_rust_peer(name: &str) -> Result<PathBuf> {
     Ok(target.join("release").join(name))
 }
 
-/// Returns the default configuration, with gossip on a free loopback port, the limits between hosts, and no HTTP server.
+/// Returns the default configuration, with gossip on a free loopback port, the limits between hosts, and no HTTP
+/// server.
 pub fn node_config(id: &str, seed: Option<String>) -> Config {
     let mut config = limited(Config::default());
     id.clone_into(&mut config.node.id);

@@ -73,8 +73,8 @@ impl GossipStore {
         }
     }
 
-    /// Repeats the changes to `key` if [`GossipStore::rebroadcast_unsent`] may have left them out. Call this before each
-    /// write, because a retry changes nothing, and must still not succeed before its change is sent.
+    /// Repeats the changes to `key` if [`GossipStore::rebroadcast_unsent`] may have left them out. Call this before
+    /// each write, because a retry changes nothing, and must still not succeed before its change is sent.
     pub fn prepare_retry(&mut self, now: Now, key: &str) {
         let Some(until) = self.contents.lock().unsent_until.filter(|until| is_recent(*until, now)) else { return };
         if self.contents.slot(key).and_then(|slot| slot.own_changed_at()).is_some_and(|at| at <= until) {

@@ -1,4 +1,5 @@
-//! The stored keys by name. Old deletes have a set of their own, so that they do not slow down the lookup of other keys.
+//! The stored keys by name. Old deletes have a set of their own, so that they do not slow down the lookup of other
+//! keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -1,5 +1,5 @@
-//! The keys as readers on other threads see them. They take only the lock of the [`Contents`], so they never wait for an
-//! application's code.
+//! The keys as readers on other threads see them. They take only the lock of the [`Contents`], so they never wait for
+//! an application's code.
 //!
 //! One operation can commit a key several times. For example, it applies a peer's delete, and then repeats this node's
 //! later write. Readers see the version from before the operation until it has ended.

@@ -161,8 +161,8 @@ impl Pass {
         self.lineages.as_ref().filter(|start| start.rejected == store.rejected())
     }
 
-    /// Returns `true` if the pass has covered the copy that the summary describes. Deleted keys may expire meanwhile, so
-    /// the number of keys decides only for a release that does not identify its process.
+    /// Returns `true` if the pass has covered the copy that the summary describes. Deleted keys may expire meanwhile,
+    /// so the number of keys decides only for a release that does not identify its process.
     pub(super) const fn covers_summary(&self) -> bool {
         !self.peer_has_restarted && (self.summary.process.is_some() || self.position.keys >= self.summary.keys)
     }
