@@ -12,7 +12,7 @@ use annulus_testkit::checks::json_map::Map;
 const KEYS: usize = 2000;
 
 /// Calls `change` for each key. Returns the bytes per key that a node keeps after it has caught up on the result.
-/// The result includes the fixed cost of a catch-up, which is about 300 bytes per live key at this size.
+/// The result includes the fixed cost of a catch-up, which is about 200 bytes per live key at this size.
 fn bytes_per_key(change: impl Fn(&Cluster, &str)) -> i64 {
     let growth = |keys: usize| {
         let mut cluster = Cluster::builder(2).start();
@@ -44,17 +44,17 @@ fn write(cluster: &Cluster, key: &str, removed: usize) {
 }
 
 #[test]
-fn a_value_of_100_bytes_takes_under_1000() {
-    assert!((100..1000).contains(&bytes_per_key(|cluster, key| write(cluster, key, 0))));
+fn a_value_of_100_bytes_takes_under_600() {
+    assert!((100..600).contains(&bytes_per_key(|cluster, key| write(cluster, key, 0))));
 }
 
 #[test]
 fn ten_old_tombstones_add_little_more_than_their_encoding() {
-    assert!((600..1700).contains(&bytes_per_key(|cluster, key| write(cluster, key, 10))));
+    assert!((600..1400).contains(&bytes_per_key(|cluster, key| write(cluster, key, 10))));
 }
 
 #[test]
-fn an_old_delete_takes_under_550_bytes() {
+fn an_old_delete_takes_under_400_bytes() {
     let delete = |cluster: &Cluster, key: &str| cluster.run(cluster.node(0).store().delete(key)).unwrap();
-    assert!((50..550).contains(&bytes_per_key(delete)));
+    assert!((50..400).contains(&bytes_per_key(delete)));
 }
