@@ -57,7 +57,7 @@ fn an_older_target_waits_for_a_backlog_that_outlasts_the_handoff_timeout() {
 }
 
 #[test]
-fn a_change_of_members_during_a_waiting_move_is_not_delayed_and_causes_no_takeover() {
+fn a_change_of_members_during_a_waiting_move_waits_only_for_the_backlog_and_causes_no_takeover() {
     for seed in seeds(0..repetitions(8, 400)) {
         let mut world = idle(seed, NODES, |world| world.removed = Some(Rule::NoTakeoverForLoad));
         world.nodes[OWNER].backlog_until = ms(200_000);
@@ -71,8 +71,15 @@ fn a_change_of_members_during_a_waiting_move_is_not_delayed_and_causes_no_takeov
         assert!(world.nodes[node].machine.is_none(), "seed {seed}");
         world.start(node);
         world.advance(ms(8000));
-        world.check_settled().unwrap();
+        let shards = world.status(node).shards;
+        assert!(shards.iter().all(|shard| shard.owner.is_some() && shard.owner == shard.target), "seed {seed}");
+        assert!(!world.history.held_by(node).is_empty(), "seed {seed}");
+
+        // The owner keeps the shards whose tells it has delayed, for longer than the handoff timeout.
         world.advance(ms(40_000));
+        world.nodes[OWNER].backlog_until = Duration::ZERO;
+        world.advance(ms(8000));
+        world.check_settled().unwrap();
         world.history.check(world.now).unwrap();
     }
 }
