@@ -47,12 +47,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// In this seed, the old store is down for as long as the tombstone of a replaced node's claim lives.
-#[test]
-fn a_claim_left_in_the_old_store_does_not_keep_the_stores_unequal() {
-    check_migration(465);
-}
-
 /// In this seed, an increment reaches the old store without a reply. Its node then flips, and increments again.
 #[test]
 fn an_unanswered_increment_does_not_replace_those_after_the_flip() {
@@ -65,28 +59,10 @@ fn an_earlier_load_of_a_disk_does_not_look_outdated_to_nodes_that_started_empty(
     check_all_phases(1909);
 }
 
-/// In this seed, the clocks are behind at boot, and an old disk has the tombstone of an entry that was created again.
-#[test]
-fn a_clock_that_is_behind_does_not_let_an_old_tombstone_erase_a_later_entry() {
-    check_all_phases(60);
-}
-
-/// In this seed, the clocks are behind at boot, and an outdated disk first meets a member that cannot tell its age.
-#[test]
-fn a_clock_that_is_behind_does_not_make_a_long_stop_look_brief() {
-    check_all_phases(1266);
-}
-
 /// In this seed, a node creates a key while its own delete of the absent key is reading the old store.
 #[test]
 fn a_key_created_during_its_delete_is_the_same_in_both_stores() {
     check_migration(840);
-}
-
-/// In this seed, a delete in the old store overtakes the gossip of a write, and a restore then stops all repair.
-#[test]
-fn a_write_that_gossip_delivers_after_its_mirrored_delete_is_removed() {
-    check_migration(1861);
 }
 
 /// In this seed, a delete discards another node's write, and the fleet flips a few seconds later.
@@ -101,40 +77,10 @@ fn a_lagging_replica_hides_no_old_value_after_a_flip() {
     check_migration(305);
 }
 
-/// In this seed, a race leaves an entry in the new store only, and a node that reads gossip then deletes the key.
-#[test]
-fn a_delete_removes_an_old_entry_that_only_the_other_store_has() {
-    check_migration(466);
-}
-
 /// In this seed, the same happens to a `MergeMap`, whose entries have no stamps.
 #[test]
 fn a_delete_removes_an_entry_without_a_stamp_that_only_the_other_store_has() {
     check_migration(426);
-}
-
-/// In this seed, the key is deleted again only five seconds after such a race.
-#[test]
-fn a_delete_removes_a_recent_entry_that_only_the_other_store_has() {
-    check_migration(574);
-}
-
-/// In this seed, all nodes reach `shadow` some seconds before the leader can record that.
-#[test]
-fn a_dry_run_reports_closed_gates_while_the_previous_step_is_recorded() {
-    check_migration(531);
-}
-
-/// In this seed, a counter is created again after its delete was purged, and a disk from before the delete returns.
-#[test]
-fn an_outdated_disk_does_not_hide_the_increments_of_a_recreated_counter() {
-    check_all_phases(721);
-}
-
-/// In this seed, a node gets its values from a disk that was off for a month, and soon restarts alone.
-#[test]
-fn the_hold_on_removals_outlasts_the_restart_of_a_node_that_started_empty() {
-    check_all_phases(1135);
 }
 
 /// Runs a seed until its migration is complete.
@@ -171,5 +117,60 @@ mod slow {
     #[test]
     fn the_regression_seeds_of_the_migration_pass_the_later_phases_too() {
         [305, 426, 465, 466, 531, 574, 777, 840, 1625, 1861].into_iter().for_each(check_all_phases);
+    }
+
+    /// In this seed, the old store is down for as long as the tombstone of a replaced node's claim lives.
+    #[test]
+    fn a_claim_left_in_the_old_store_does_not_keep_the_stores_unequal() {
+        check_migration(465);
+    }
+
+    /// In this seed, the clocks are behind at boot, and an old disk has the tombstone of an entry that was created
+    /// again.
+    #[test]
+    fn a_clock_that_is_behind_does_not_let_an_old_tombstone_erase_a_later_entry() {
+        check_all_phases(60);
+    }
+
+    /// In this seed, the clocks are behind at boot, and an outdated disk first meets a member that cannot tell its age.
+    #[test]
+    fn a_clock_that_is_behind_does_not_make_a_long_stop_look_brief() {
+        check_all_phases(1266);
+    }
+
+    /// In this seed, a delete in the old store overtakes the gossip of a write, and a restore then stops all repair.
+    #[test]
+    fn a_write_that_gossip_delivers_after_its_mirrored_delete_is_removed() {
+        check_migration(1861);
+    }
+
+    /// In this seed, a race leaves an entry in the new store only, and a node that reads gossip then deletes the key.
+    #[test]
+    fn a_delete_removes_an_old_entry_that_only_the_other_store_has() {
+        check_migration(466);
+    }
+
+    /// In this seed, the key is deleted again only five seconds after such a race.
+    #[test]
+    fn a_delete_removes_a_recent_entry_that_only_the_other_store_has() {
+        check_migration(574);
+    }
+
+    /// In this seed, all nodes reach `shadow` some seconds before the leader can record that.
+    #[test]
+    fn a_dry_run_reports_closed_gates_while_the_previous_step_is_recorded() {
+        check_migration(531);
+    }
+
+    /// In this seed, a counter is created again after its delete was purged, and a disk from before the delete returns.
+    #[test]
+    fn an_outdated_disk_does_not_hide_the_increments_of_a_recreated_counter() {
+        check_all_phases(721);
+    }
+
+    /// In this seed, a node gets its values from a disk that was off for a month, and soon restarts alone.
+    #[test]
+    fn the_hold_on_removals_outlasts_the_restart_of_a_node_that_started_empty() {
+        check_all_phases(1135);
     }
 }

@@ -14,12 +14,8 @@ const SERVICE_TIME: Duration = Duration::from_millis(250);
 const CAPACITY_PER_MINUTE: usize = 240;
 
 #[test]
-fn an_overloaded_shard_answers_at_its_capacity_and_refuses_the_other_asks() {
-    for sender in [GATEWAY, OWNER] {
-        for per_second in [5, 8, 40] {
-            overload(sender, per_second);
-        }
-    }
+fn a_slightly_overloaded_shard_keeps_answering() {
+    overload(GATEWAY, 5);
 }
 
 #[test]
@@ -36,6 +32,19 @@ fn shedding_ends_while_the_shard_is_idle() {
     assert!((0..4).map(|_| refused_in_burst(SERVICE_TIME)).sum::<usize>() > 0);
     fleet.cluster.advance(15 * SECOND);
     assert_eq!(refused_in_burst(Duration::ZERO), 0);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn an_overloaded_shard_answers_at_its_capacity_and_refuses_the_other_asks() {
+        for sender in [GATEWAY, OWNER] {
+            for per_second in [5, 8, 40] {
+                overload(sender, per_second);
+            }
+        }
+    }
 }
 
 fn overload(sender: usize, per_second: u32) {
