@@ -62,7 +62,7 @@ impl Planner {
         self.rests_until.get(&shard).is_some_and(|until| now < *until)
     }
 
-    /// Records that a shard has moved to an instance in vain.
+    /// Avoids an instance as a target for `REST_ROUNDS` rounds, because a move to it failed.
     pub(in crate::sharding) fn avoid(&mut self, now: Duration, id: Arc<str>) {
         self.avoided_until.retain(|_, until| now < *until);
         self.avoided_until.insert(id, now + self.round * REST_ROUNDS);
