@@ -16,6 +16,7 @@
 //! | `leads.rs` | queries the hosts that `--http-port` finds |
 //! | `gossip_page.rs` | reads gossip from a process's HTTP port |
 //! | `kubernetes.rs` | finds and reaches the pods of `--namespace` |
+//! | `found_processes.rs` | sorts the queried URLs into the fleet's processes, outsiders and failures |
 //! | `fleet.rs` | finds the processes and rings, and observes them |
 //! | `annulus_node.rs` | reads the rings of Annulus nodes |
 //! | `baseline.rs` | the files of `--save` and `--against` |
@@ -28,6 +29,7 @@ mod contacts;
 mod context;
 mod failure;
 mod fleet;
+mod found_processes;
 mod gossip;
 mod gossip_page;
 mod http;

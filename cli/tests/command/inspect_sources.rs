@@ -5,6 +5,7 @@
 #![cfg(unix)]
 
 mod programs;
+mod seeds;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -145,6 +146,13 @@ impl Run {
     fn assert_unknown(&self, reason: &str) {
         assert!(self.code == 3 && self.stdout.contains(reason), "no {reason:?} in {}{}", self.stdout, self.stderr);
     }
+}
+
+#[track_caller]
+fn assert_gate(run: &Run, name: &str, state: &str, reason: &str) {
+    let report = run.json();
+    let gate = report["gates"].as_array().unwrap().iter().find(|gate| gate["name"] == name).unwrap_or(&Value::Null);
+    assert!(gate["state"] == state && gate["reason"].as_str().unwrap().contains(reason), "{gate} in {report}");
 }
 
 fn inspect_with(environment: &[(&str, &str)], arguments: &[&str]) -> Run {

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::check::group;
+use super::admission::Admission;
+use super::check::{group, list_names};
 use super::fleet::{Fleet, Node, RingView, User};
-use super::gates::{gossiping, remedy_for_unqueried, unused_blocks};
+use super::gates::{by_seed_list, gossiping, remedy_for_unqueried, unused_blocks};
 use super::input::{Process, ProcessRing, Program};
 use super::observation::Store;
 use super::report::{Change, ConfigFile, LabelRound};
@@ -49,16 +50,19 @@ type Blocks<'a> = BTreeMap<&'a str, Vec<(&'static str, String)>>;
 /// Returns the changes that take the processes of each ring to the stage that `target` returns for that ring.
 pub(super) fn reach<'a>(
     fleet: &Fleet<'a>,
-    label: Option<&str>,
+    admission: &Admission<'_>,
     target: impl Fn(&RingView<'a>) -> Option<Stage>,
 ) -> Vec<Change> {
     let mut restarts = BTreeMap::<Stage, Vec<(&RingView<'a>, &User<'a>)>>::new();
     let mut reloads = Vec::new();
+    let mut barred = Vec::new();
     for ring in &fleet.rings {
         let Some(target) = target(ring) else { continue };
         for user in ring.users.iter().filter(|user| user.stage.is_ok_and(|stage| stage != target)) {
             if is_reloadable(user) && target.is_multi() {
                 reloads.push((target, ring));
+            } else if !admission.admits(user.node) {
+                barred.push(user.node.name());
             } else {
                 restarts.entry(target).or_default().push((ring, user));
             }
@@ -75,7 +79,14 @@ pub(super) fn reach<'a>(
     if fleet.rings.iter().any(would_move) {
         reloads.clear();
     }
-    let restarts = restarts.into_iter().map(|(stage, users)| static_change(fleet, stage, &users, label));
+    let exclusion = (!barred.is_empty()).then(|| {
+        format!("Do not apply this to {}, which must not gossip yet. See the gate islands.", list_names(barred))
+    });
+    let restarts = restarts.into_iter().map(|(stage, users)| {
+        let mut change = static_change(fleet, stage, &users, admission.label());
+        change.notes.extend(exclusion.clone());
+        change
+    });
     runtime_change(fleet, &reloads).into_iter().chain(restarts).collect()
 }
 
@@ -189,7 +200,7 @@ fn may_gossip(fleet: &Fleet<'_>) -> bool {
     fleet.members.is_some_and(|members| members.latest.is_ok())
         || fleet.nodes.iter().any(|node| {
             node.gossips()
-                || node.endpoint.metrics().is_some_and(|metrics| metrics.has_gossip_peers)
+                || node.endpoint.metrics().is_some_and(|metrics| metrics.gossip_members > 1)
                 || node.process.other_rings.iter().any(ProcessRing::has_gossip)
                 || (node.process.gossip.has_seeds() && !is_complete)
         })
@@ -256,7 +267,7 @@ pub(super) fn label_round(fleet: &Fleet<'_>, round: LabelRound, label: Option<&s
     if is_sent && label.is_none() {
         notes.push(format!("Replace {PLACEHOLDER_LABEL} with a name that no other cluster uses."));
     }
-    if remedy_for_unqueried(fleet, &[]).is_some() {
+    if remedy_for_unqueried(fleet, &[]).is_some() || by_seed_list(fleet).len() > 1 {
         notes.push(ONLY_OWN_PROCESSES.to_owned());
     }
     notes.extend(lost_tokens(fleet.nodes.iter().copied()));

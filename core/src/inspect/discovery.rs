@@ -36,11 +36,13 @@ pub enum LeadSource {
 }
 
 impl LeadSource {
-    /// Returns `false` if `process` has merely been given the address of an outdated entry.
+    /// Returns `true` if the lead shows that `process` belongs to the fleet. The address of a seed or of an outdated
+    /// entry may have passed to another cluster.
     #[must_use]
-    pub fn accepts(&self, process: &Process) -> bool {
+    pub fn vouches_for(&self, process: &Process) -> bool {
         match self {
-            Self::Live | Self::Seed => true,
+            Self::Live => true,
+            Self::Seed => false,
             Self::Entry { id } => process.rings.iter().any(|ring| ring.instance_id.as_ref() == Some(id)),
         }
     }
@@ -76,11 +78,11 @@ impl Inspection {
             leads.extend(ip.map(|ip| Lead { addr: SocketAddr::new(ip, 0).to_string(), source: LeadSource::Live }));
         }
 
-        let seeds = self.seeds.iter().filter(|(_, response)| match response {
+        let seeds = self.seeds.iter().filter(|(_, seed)| match &seed.response {
             // A seed that lists our members is a second address of one of them, such as a load balancer.
             SeedResponse::Members(peers) => !fleet.has_any_member(peers),
             SeedResponse::Rejected | SeedResponse::Unreachable => true,
-            SeedResponse::Skipped => false,
+            SeedResponse::Skipped | SeedResponse::OverLimit => false,
         });
         leads.extend(seeds.map(|(addr, _)| Lead { addr: addr.clone(), source: LeadSource::Seed }));
         leads

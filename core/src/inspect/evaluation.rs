@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::admission::Admission;
 use super::convergence::Convergence;
 use super::fleet::Fleet;
 use super::gates;
@@ -72,7 +73,7 @@ impl Report {
     /// Returns the verdict on the next step of the migration.
     fn of(fleet: &Fleet<'_>, overrides: &[&str]) -> Self {
         let mut gates: Vec<_> = gates::evaluate(fleet).into_iter().map(|gate| gate.with_overrides(overrides)).collect();
-        let mut labels = Labels::of(fleet, overrides, gates::has_merged(&gates));
+        let mut labels = Labels::of(fleet, overrides, &gates);
         gates.extend(labels.gate.take().map(|gate| gate.with_overrides(overrides)));
         let convergence = Convergence::of(fleet, &gates);
         let stages = gates::stages::before_step(fleet, &convergence);
@@ -115,11 +116,11 @@ fn changes(
     if gates::has_merged(gates) {
         return (Vec::new(), false);
     }
-    let label = labels.report.as_ref().and_then(|report| report.label.as_deref());
+    let admission = Admission::of(fleet, gates);
     let is_closed = |name: &str| gates.iter().any(|gate| gate.name == name && gate.is_closed());
     let mut remedies = Vec::new();
     if is_closed(STAGE) {
-        remedies = advice::reach(fleet, label, |ring| convergence.target(ring));
+        remedies = advice::reach(fleet, &admission, |ring| convergence.target(ring));
         // A rollback that is under way looks the same as an incomplete step.
         if matches!(convergence.goal, Some(Stage::Flipped | Stage::Sealed)) {
             for change in &mut remedies {
@@ -128,6 +129,7 @@ fn changes(
         }
     }
     if let Some(round) = labels.target.filter(|_| is_closed(LABEL)) {
+        let label = labels.report.as_ref().and_then(|report| report.label.as_deref());
         remedies.push(advice::label_round(fleet, round, label));
     }
     if !remedies.is_empty() {
@@ -135,5 +137,5 @@ fn changes(
     }
     // The next step of a fleet that is between stages would skip a stage for some of its processes.
     let target = convergence.goal.and_then(Stage::next_step).filter(|_| !is_closed(STAGE)).map(Step::target);
-    (advice::reach(fleet, label, |ring| target.filter(|_| ring.counts)), false)
+    (advice::reach(fleet, &admission, |ring| target.filter(|_| ring.counts)), false)
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::input::{Process, ProcessRing, Program, Replication, SeedResponse};
+use super::input::{Process, ProcessRing, Program, Replication, Seed};
 use super::inspection::{Endpoint, Inspection, Members, Ring};
 use super::observation::{Findings, RingLog, Store, Timing};
 use super::ownership::Replicas;
@@ -18,9 +18,11 @@ pub(super) struct Fleet<'a> {
     pub(super) endpoints: &'a BTreeMap<String, Endpoint>,
     /// The processes whose settings were read.
     pub(super) nodes: Vec<Node<'a>>,
+    /// The processes to which only a seed leads. They are not among `endpoints` and `nodes`.
+    pub(super) outsiders: Vec<Node<'a>>,
     pub(super) rings: Vec<RingView<'a>>,
     pub(super) members: Option<&'a Members>,
-    pub(super) seeds: &'a BTreeMap<String, SeedResponse>,
+    pub(super) seeds: &'a BTreeMap<String, Seed>,
     pub(super) unqueried: &'a BTreeMap<String, String>,
     /// The range of stages in the rings that [count](RingView::counts).
     pub(super) stages: Option<Stages>,
@@ -73,10 +75,7 @@ pub(super) struct RingView<'a> {
 impl<'a> Fleet<'a> {
     pub(super) fn of(inspection: &'a Inspection) -> Self {
         let endpoints = &inspection.processes;
-        let nodes: Vec<_> = endpoints
-            .iter()
-            .filter_map(|(url, endpoint)| Some(Node { url, process: endpoint.process.as_ref().ok()?, endpoint }))
-            .collect();
+        let nodes = Node::all(endpoints);
         let mut rings: Vec<_> = inspection.rings.iter().map(|(key, ring)| RingView::of(key, ring, &nodes)).collect();
         let rank =
             |ring: &RingView<'_>| ring.stages.map(|stages| (!ring.users.is_empty(), stages.low != Stage::Finished));
@@ -89,6 +88,7 @@ impl<'a> Fleet<'a> {
         Self {
             endpoints,
             nodes,
+            outsiders: Node::all(&inspection.outsiders),
             rings,
             members: inspection.members.as_ref(),
             seeds: &inspection.seeds,
@@ -114,6 +114,12 @@ impl<'a> Fleet<'a> {
         members.any(|member| peers.iter().any(|peer| peer.name == member.name))
     }
 
+    /// Returns the name under which an outsider is blamed. Another cluster may use the same ids as the fleet.
+    pub(super) fn outsider_name(&self, outsider: Node<'a>) -> &'a str {
+        let is_taken = self.nodes.iter().any(|node| node.name() == outsider.name());
+        if is_taken { outsider.url } else { outsider.name() }
+    }
+
     /// Iterates over the users of all rings.
     pub(super) fn users(&self) -> impl Iterator<Item = &User<'a>> {
         self.rings.iter().flat_map(|ring| &ring.users)
@@ -137,6 +143,13 @@ impl Stages {
 }
 
 impl<'a> Node<'a> {
+    fn all(endpoints: &'a BTreeMap<String, Endpoint>) -> Vec<Self> {
+        endpoints
+            .iter()
+            .filter_map(|(url, endpoint)| Some(Node { url, process: endpoint.process.as_ref().ok()?, endpoint }))
+            .collect()
+    }
+
     /// Iterates over the rings that the process's target uses, and those for which its metrics have a client.
     pub(super) fn rings(self) -> impl Iterator<Item = &'a ProcessRing> {
         let revealed = self.process.other_rings.iter().filter(move |ring| {
@@ -151,6 +164,23 @@ impl<'a> Node<'a> {
     /// Returns `true` if the process must be a gossip member.
     pub(super) fn gossips(self) -> bool {
         self.process.gossip.is_needed || self.rings().any(ProcessRing::has_gossip)
+    }
+
+    /// Returns whether the process runs memberlist for any purpose, or `None` if that takes metrics that are missing.
+    pub(super) fn runs_memberlist(self) -> Option<bool> {
+        if self.gossips() {
+            return Some(true);
+        }
+        let metrics = self.endpoint.metrics()?;
+        let has_client = metrics.store_clients.iter().any(|client| client.store == StoreKind::Memberlist);
+        Some(has_client || metrics.gossip_members > 0)
+    }
+
+    /// Returns the host and port of the process's URL.
+    pub(super) fn authority(self) -> &'a str {
+        let rest = self.url.split_once("://").map_or(self.url, |(_, rest)| rest);
+        let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
+        authority.rsplit_once('@').map_or(authority, |(_, host)| host)
     }
 
     /// Returns the process's id in the first ring in which it registers.

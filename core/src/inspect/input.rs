@@ -69,19 +69,33 @@ pub struct Storage {
     pub location: String,
     /// Whether the location is a directory, whose path may differ between the hosts of one cluster.
     pub is_directory: bool,
+    /// A digest of the object store's host and port. The endpoint itself may contain credentials, so it is not kept.
+    pub server: u64,
 }
 
-/// The result of requesting the gossip state from a seed whose address belongs to no member.
+/// A seed whose address belongs to no member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seed {
+    /// The result of requesting its gossip state.
+    pub response: SeedResponse,
+    /// The URLs of the added processes and outsiders that have this address for gossip, whether they use it or not.
+    pub processes: Vec<String>,
+}
+
+/// The result of requesting the gossip state from a seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SeedResponse {
     /// The seed listed these live members.
     Members(Vec<Peer>),
-    /// The seed accepted the connection but not the request, as a member with another label does.
+    /// The seed accepted the connection but not the request. A member with another label does that, and so does a
+    /// proxy in front of a closed port.
     Rejected,
     /// The connection failed or timed out.
     Unreachable,
-    /// The seed was not contacted, for example because its name has no address here.
+    /// The seed cannot be contacted from here, for example because its name has no address.
     Skipped,
+    /// The seed was not contacted, because the limit on contacts had been reached.
+    OverLimit,
 }
 
 /// The settings for Consul or for etcd in one `kvstore` block.
@@ -172,8 +186,8 @@ pub struct Metrics {
     pub clients: Vec<MultiClient>,
     /// The clients of single stores that have sent a request, including those inside a multi store client.
     pub store_clients: Vec<StoreClient>,
-    /// Whether the process's gossip cluster has other members.
-    pub has_gossip_peers: bool,
+    /// The number of members in the process's gossip cluster, including itself. Zero if it reports none.
+    pub gossip_members: u64,
     /// The hash of the active runtime file.
     pub runtime_hash: Option<String>,
     /// Whether the last reload of the runtime file succeeded.
@@ -263,6 +277,16 @@ impl Process {
 impl GossipSettings {
     pub(super) fn has_seeds(&self) -> bool {
         !self.seeds.is_empty()
+    }
+
+    /// Returns the label that the process sends, which is empty if it sends none.
+    pub(super) fn sent_label(&self) -> &str {
+        self.label.as_deref().unwrap_or_default()
+    }
+
+    /// Returns `true` if the process accepts traffic with this label.
+    pub(super) fn accepts(&self, label: &str) -> bool {
+        self.verification_disabled || self.sent_label() == label
     }
 }
 

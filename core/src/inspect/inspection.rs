@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::input::{Metrics, Process, ProcessRing, RingSpec, RingValue, SeedResponse};
+use super::input::{Metrics, Process, ProcessRing, RingSpec, RingValue, Seed};
 use super::observation::{RingLog, Timing};
 use crate::clock::Now;
 use crate::kv::StoreKind;
@@ -11,7 +11,7 @@ use crate::migration::Peer;
 
 /// One observation of a fleet.
 ///
-/// 1. Add the processes and any further rings.
+/// 1. Add the processes, the outsiders and any further rings.
 /// 2. Record each process's metrics.
 /// 3. Record the gossip members and every ring. Repeat this for as long as [`Inspection::next_sample`] returns a delay.
 ///    During each delay, also record the rings of [`Inspection::watched_rings`] from the old store.
@@ -22,10 +22,12 @@ use crate::migration::Peer;
 #[derive(Debug, Default)]
 pub struct Inspection {
     pub(super) processes: BTreeMap<String, Endpoint>,
+    /// The processes to which only a seed leads, by URL.
+    pub(super) outsiders: BTreeMap<String, Endpoint>,
     pub(super) rings: BTreeMap<String, Ring>,
     pub(super) members: Option<Members>,
     /// The seeds that are not listed as members, by address.
-    pub(super) seeds: BTreeMap<String, SeedResponse>,
+    pub(super) seeds: BTreeMap<String, Seed>,
     /// The reason why no process was added, by the URL of a lead that need not have one.
     pub(super) unqueried: BTreeMap<String, String>,
     pub(super) is_partial: bool,
@@ -82,6 +84,12 @@ impl Inspection {
             .insert(url.to_owned(), Endpoint { process, first_metrics: None, last_metrics: None, scraped: 0 });
     }
 
+    /// Adds a process to which only a seed leads, with one scrape of its metrics. Its rings are not added.
+    pub fn add_outsider(&mut self, url: &str, process: Process, metrics: Result<Metrics, String>) {
+        let endpoint = Endpoint { process: Ok(process), first_metrics: None, last_metrics: Some(metrics), scraped: 1 };
+        self.outsiders.insert(url.to_owned(), endpoint);
+    }
+
     /// Records why a lead gave no process. Unlike an error in [`Inspection::add_process`], this does not block.
     pub fn add_unqueried(&mut self, url: &str, reason: &str) {
         self.unqueried.insert(url.to_owned(), reason.to_owned());
@@ -115,8 +123,8 @@ impl Inspection {
         self.members = Some(Members { label: label.to_owned(), latest: members, previous });
     }
 
-    /// Records the responses of the seeds that are not listed as members, by address.
-    pub fn record_seeds(&mut self, seeds: BTreeMap<String, SeedResponse>) {
+    /// Records the seeds that are not listed as members, by address.
+    pub fn record_seeds(&mut self, seeds: BTreeMap<String, Seed>) {
         self.seeds = seeds;
     }
 

@@ -1,11 +1,15 @@
 //! The rounds of restarts that give a gossip cluster its label.
 
+mod obstacles;
+
+use self::obstacles::Proposal;
 use super::advice::{PLACEHOLDER_LABEL, RELABEL};
 use super::check::{Check, group, most_common};
-use super::fleet::Fleet;
-use super::gates::{gossiping, remedy_for_unqueried};
+use super::fleet::{Fleet, Node};
+use super::gates::{gossiping, has_merged};
 use super::report::{GateReport, LabelReport, LabelRound, Safety};
 use super::stage::Stage;
+use crate::cold::ColdSort as _;
 use crate::migration::GateState::Closed;
 use crate::migration::gates::LABEL;
 
@@ -17,6 +21,13 @@ pub(super) struct Labels {
     pub(super) gate: Option<GateReport>,
     /// The round that every process should be given next, if that is known to be safe.
     pub(super) target: Option<LabelRound>,
+}
+
+/// A gossiping process whose version has labels.
+struct Participant<'a> {
+    node: Node<'a>,
+    round: LabelRound,
+    label: &'a str,
 }
 
 impl LabelRound {
@@ -49,8 +60,8 @@ impl LabelRound {
 }
 
 impl Labels {
-    /// Evaluates the labels. A fleet that [has merged](super::gates::has_merged) must not be given a common label.
-    pub(super) fn of(fleet: &Fleet<'_>, overrides: &[&str], has_merged: bool) -> Self {
+    /// Evaluates the labels, given the other gates. A fleet that [has merged](has_merged) gets no common label.
+    pub(super) fn of(fleet: &Fleet<'_>, overrides: &[&str], gates: &[GateReport]) -> Self {
         let mut check = Check::of_fleet(LABEL);
         let mut processes = Vec::new();
         let mut unsupported = Vec::new();
@@ -58,17 +69,21 @@ impl Labels {
             let gossip = &node.process.gossip;
             match gossip.label.as_deref() {
                 Some(label) => {
-                    processes.push((LabelRound::of(label, gossip.verification_disabled), label, node.name()));
+                    let round = LabelRound::of(label, gossip.verification_disabled);
+                    processes.push(Participant { node, round, label });
                 }
                 None => unsupported.push(node.name()),
             }
         }
+        let has_unsupported = !unsupported.is_empty();
         check.blame(Closed, unsupported, |_, list| {
             format!("the version of {list} has no cluster label. Upgrade it, or use --override label=REASON")
         });
-        processes.sort_unstable();
+        processes.cold_sort_by_key(|one| one.round);
         let applies = fleet.has_reached(Stage::Wired);
-        let (Some(&(low, ..)), Some(&(high, ..))) = (processes.first(), processes.last()) else {
+        let (Some(&Participant { round: low, .. }), Some(&Participant { round: high, .. })) =
+            (processes.first(), processes.last())
+        else {
             let accepted = fleet.members.filter(|members| members.latest.is_ok()).map(|members| members.label.as_str());
             if accepted == Some("") {
                 check.fail(Closed, "the gossip cluster accepts traffic without a label".to_owned());
@@ -80,7 +95,7 @@ impl Labels {
         };
 
         let labels =
-            group(processes.iter().filter(|(_, label, _)| !label.is_empty()).map(|&(_, label, name)| (label, name)));
+            group(processes.iter().filter(|one| !one.label.is_empty()).map(|one| (one.label, one.node.name())));
         let label = most_common(&labels).copied();
         if labels.len() > 1 {
             check.blame_labels("the cluster labels differ", &labels);
@@ -94,9 +109,9 @@ impl Labels {
 
         // Processes that are two rounds apart are already cut off from each other, so the minority joins the majority.
         let is_split = low != high && low.next() != Some(high);
-        let current = if is_split { processes[processes.len() / 2].0 } else { high };
+        let current = if is_split { processes[processes.len() / 2].round } else { high };
         let is_uniform = low == high;
-        for (round, names) in group(processes.iter().map(|&(round, _, name)| (round, name))) {
+        for (round, names) in group(processes.iter().map(|one| (one.round, one.node.name()))) {
             let meaning = round.meaning();
             if round != current {
                 check.blame(Closed, names, |_, list| {
@@ -111,20 +126,23 @@ impl Labels {
                 });
             }
         }
-        let (next_round, target) = match current.next() {
-            _ if has_merged || labels.len() > 1 => (Some(Safety::Unsafe), None),
-            _ if !is_uniform => (Some(Safety::Unsafe), Some(current)),
-            None => (None, None),
-            // The first round only widens what a process accepts, so it is safe whatever the others do.
-            Some(LabelRound::Accept) => (Some(Safety::Safe), Some(LabelRound::Accept)),
-            Some(next) => match remedy_for_unqueried(fleet, overrides) {
-                None => (Some(Safety::Safe), Some(next)),
-                Some(remedy) => {
-                    check.note(format!("the next round is safe only if every member has completed this one. {remedy}"));
-                    (Some(Safety::Unknown), None)
-                }
-            },
-        };
+        let mut target = if is_uniform { current.next() } else { Some(current) };
+        let mut next_round = target.map(|_| if is_uniform { Safety::Safe } else { Safety::Unsafe });
+        if has_merged(gates) || labels.len() > 1 {
+            target = None;
+            next_round = Some(Safety::Unsafe);
+        }
+        let proposal = target.map(|round| Proposal {
+            round,
+            label: label.unwrap_or_default(),
+            processes: &processes,
+            has_unsupported,
+        });
+        if let Some(obstacle) = proposal.and_then(|proposal| proposal.obstacle(fleet, overrides)) {
+            check.note(obstacle.reason);
+            target = None;
+            next_round = Some(if is_uniform { obstacle.safety } else { Safety::Unsafe });
+        }
         let gate = check.finish(format!("every queried process verifies the label {:?}", label.unwrap_or_default()));
         let report = LabelReport {
             round: low,

@@ -43,7 +43,7 @@ pub struct Report {
     pub blame: Vec<String>,
     /// The rings, in key order.
     pub rings: Vec<RingReport>,
-    /// The processes, in URL order.
+    /// The processes of the fleet, and then the outsiders, each in URL order.
     pub processes: Vec<ProcessReport>,
     /// The label rollout, if any queried process gossips.
     pub label: Option<LabelReport>,
@@ -105,6 +105,8 @@ pub struct ProcessReport {
     pub instance: Option<String>,
     /// The lowest stage among its rings.
     pub stage: Option<Stage>,
+    /// `false` for a process to which only a seed leads. No YAML in the report is meant for it.
+    pub in_fleet: bool,
     /// The reason why its settings or metrics could not be read.
     pub error: Option<String>,
 }

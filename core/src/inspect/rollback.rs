@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use super::admission::Admission;
 use super::advice;
 use super::check::guards;
 use super::fleet::{Fleet, RingView};
@@ -33,12 +34,16 @@ pub(super) fn outlook(fleet: &Fleet<'_>, stage: Stage, gates: &[GateReport]) -> 
             } else {
                 format!("the copy in {old} is not confirmed by these gates: {}", Vec::from_iter(blocking).join(", "))
             };
-            Some(RollbackReport { verdict: Safety::of(relevant), reason, changes: return_to(fleet, Stage::Dual) })
+            Some(RollbackReport {
+                verdict: Safety::of(relevant),
+                reason,
+                changes: return_to(fleet, gates, Stage::Dual),
+            })
         }
         Stage::Sealed => Some(RollbackReport {
             verdict: Safety::Unsafe,
             reason: format!("writes are not mirrored to {old}. Resume mirroring and inspect again before a rollback"),
-            changes: return_to(fleet, Stage::Flipped),
+            changes: return_to(fleet, gates, Stage::Flipped),
         }),
         Stage::Finished => Some(RollbackReport {
             verdict: Safety::Unsafe,
@@ -63,8 +68,7 @@ pub(super) fn report(fleet: &Fleet<'_>, overrides: &[&str]) -> Report {
     let must_mirror = report.gates.iter().any(|gate| gate.name == STAGE && gate.is_closed());
     let changes = match report.stage {
         Some(Stage::Finished) => Vec::new(),
-        _ if gates::has_merged(&report.gates) => Vec::new(),
-        _ => return_to(fleet, if must_mirror { Stage::Flipped } else { Stage::Dual }),
+        _ => return_to(fleet, &report.gates, if must_mirror { Stage::Flipped } else { Stage::Dual }),
     };
     Report {
         rolling_back: true,
@@ -76,9 +80,12 @@ pub(super) fn report(fleet: &Fleet<'_>, overrides: &[&str]) -> Report {
 }
 
 /// Returns the changes that take the rings with a process beyond `target` to that stage.
-fn return_to(fleet: &Fleet<'_>, target: Stage) -> Vec<Change> {
+fn return_to(fleet: &Fleet<'_>, gates: &[GateReport], target: Stage) -> Vec<Change> {
+    if gates::has_merged(gates) {
+        return Vec::new();
+    }
     let is_beyond = |ring: &RingView<'_>| ring.counts && ring.stages.is_some_and(|stages| stages.high > target);
-    advice::reach(fleet, None, |ring| is_beyond(ring).then_some(target))
+    advice::reach(fleet, &Admission::of(fleet, gates), |ring| is_beyond(ring).then_some(target))
 }
 
 /// Opens a gate on which the rollback does not depend, and keeps its faults as a warning.

@@ -73,7 +73,19 @@ fn processes(fleet: &Fleet<'_>) -> Vec<ProcessReport> {
             program: node.map(|node| node.process.program),
             instance: node.and_then(|node| node.instance()).map(str::to_owned),
             stage: stages.get(url.as_str()).copied().flatten(),
+            in_fleet: true,
             error: endpoint.error().map(str::to_owned),
+        });
+    }
+    for node in &fleet.outsiders {
+        let stages = node.rings().map(|ring| Stage::of(node.process, ring, node.endpoint.metrics()).ok());
+        reports.push(ProcessReport {
+            url: node.url.to_owned(),
+            program: Some(node.process.program),
+            instance: node.instance().map(str::to_owned),
+            stage: stages.min().flatten(),
+            in_fleet: false,
+            error: node.endpoint.error().map(str::to_owned),
         });
     }
     reports

@@ -12,6 +12,7 @@ mod faults;
 mod layouts;
 mod leftovers;
 mod model;
+mod neighbours;
 mod ownership;
 mod properties;
 mod rollback;

@@ -71,6 +71,7 @@ pub(super) fn is_boolean(key: &str) -> bool {
         "enabled",
         "enable_sharding",
         "_scheduler_ring",
+        "_live_store",
         "_unhealthy",
         "persist_tokens",
         "_on_shutdown",

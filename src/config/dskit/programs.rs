@@ -3,7 +3,7 @@
 mod cortex;
 mod loki;
 mod mimir;
-mod tempo;
+pub(super) mod tempo;
 
 use super::mapping::DskitSetting;
 use super::rings::Ring;

@@ -4,6 +4,7 @@
 
 mod blocks;
 mod prune;
+mod roles;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -46,8 +47,8 @@ pub struct RunningConfig {
     pub prefixes: BTreeSet<String>,
     /// The keys of all rings that the program has, without a prefix.
     pub ring_keys: BTreeSet<String>,
-    /// The process's gossip port, or `None` if none of its rings uses gossip.
-    pub gossip: Option<GossipEndpoint>,
+    /// The process's gossip port. It may be closed, because memberlist starts only on demand.
+    pub gossip: GossipEndpoint,
     /// The paths in `runtime_config.file`, in the order in which the process merges the files.
     pub runtime_paths: Vec<String>,
     /// The path under which the process serves its pages, such as `/mimir`, or an empty string.
@@ -149,7 +150,7 @@ impl RunningConfig {
             other_rings,
             blocks: blocks::find(&settings, dialect),
             roles: settings.targets.clone(),
-            required_roles: required_roles(&settings, dialect.rings.iter().filter(exists)),
+            required_roles: roles::required(&settings, program, dialect.rings.iter().filter(exists)),
             storage: storage::find(&settings, program),
             gossip: gossip_settings(&settings, dialect, gossips),
             has_runtime_file: !runtime_paths.is_empty(),
@@ -159,7 +160,7 @@ impl RunningConfig {
             locations,
             prefixes,
             ring_keys: dialect.rings.iter().map(|ring| key(&settings, ring)).collect(),
-            gossip: gossips.then(|| gossip_endpoint(&settings)),
+            gossip: gossip_endpoint(&settings),
             runtime_paths,
             path_prefix: path_prefix(&settings),
             other_locations,
@@ -248,18 +249,6 @@ fn dialect(program: Program) -> &'static Dialect {
         Program::Loki => super::Program::Loki.dialect(),
         Program::Tempo => super::Program::Tempo.dialect(),
     }
-}
-
-/// Returns the components that a cluster with these rings must run, and that depend on one of them.
-fn required_roles<'a>(settings: &Settings, rings: impl Iterator<Item = &'a Ring>) -> Vec<&'static str> {
-    let shared: Vec<_> = rings.filter(|ring| !settings.is(&format!("{}.store", ring.store()), "inmemory")).collect();
-    // Tempo 3 has live stores instead of ingesters.
-    let has_live_stores = shared.iter().any(|ring| ring.component == "live-store" && ring.form == RingKind::Partitions);
-    let mut roles = vec!["distributor", if has_live_stores { "live-store" } else { "ingester" }, "querier"];
-    if shared.iter().any(|ring| ring.readers.contains(&"query-frontend")) {
-        roles.push("query-frontend");
-    }
-    roles
 }
 
 fn list(settings: &Settings, key: &str) -> Vec<String> {

@@ -1,12 +1,12 @@
 //! Finds the processes and rings of a fleet, and samples them for the length of the window.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use annulus_core::clock::Now;
 use annulus_core::cold::CollectMap as _;
-use annulus_core::inspect::{Inspection, LeadSource, RingSpec, RingValue};
+use annulus_core::inspect::{Inspection, RingSpec, RingValue};
 use annulus_core::ring::codec::RING_CODEC_ID;
 use annulus_core::ring::partition::PARTITION_RING_CODEC_ID;
 use annulus_core::wording::list;
@@ -15,8 +15,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep};
 
 use super::context::Context;
+use super::found_processes::FoundProcesses;
 use super::gossip::Gossip;
-use super::process::{self, Discovered, Found, Process, Scraped};
+use super::process::{self, Found, Process, Scraped};
 use super::server::Server;
 use super::stores::{self, Choice, decode, names_partitions};
 use super::view::View;
@@ -42,13 +43,7 @@ const NO_GOSSIP: &str = "no gossip address is known; pass --gossip";
 /// The processes, rings and stores that one run observes.
 pub(super) struct Fleet<'a> {
     context: &'a Context<'a>,
-    processes: Vec<Process>,
-    /// The URLs that cannot be used, with the reason.
-    failures: BTreeMap<String, String>,
-    /// The URLs of seeds and old ring entries that gave no process, with the reason.
-    unqueried: BTreeMap<String, String>,
-    /// All other URLs that have been tried.
-    tried: BTreeSet<String>,
+    found: FoundProcesses,
     /// By key.
     rings: BTreeMap<String, Ring>,
     gossip: Option<Gossip>,
@@ -64,16 +59,8 @@ struct Ring {
 impl<'a> Fleet<'a> {
     /// Finds the rings, and with `--http-port` the other processes.
     pub(super) async fn survey(context: &'a Context<'a>, found: Vec<Found>) -> Self {
-        let mut fleet = Self {
-            context,
-            processes: Vec::new(),
-            failures: BTreeMap::new(),
-            unqueried: BTreeMap::new(),
-            tried: BTreeSet::new(),
-            rings: BTreeMap::new(),
-            gossip: None,
-        };
-        fleet.add(found);
+        let mut fleet = Self { context, found: FoundProcesses::default(), rings: BTreeMap::new(), gossip: None };
+        fleet.found.add(&context.contacts, found);
         fleet.find_rings().await;
         if let Some(port) = context.options.http_port.filter(|_| context.cluster.is_none()) {
             for _ in 0..MAX_EXPANSIONS {
@@ -87,64 +74,22 @@ impl<'a> Fleet<'a> {
     }
 
     pub(super) fn processes(&self) -> &[Process] {
-        &self.processes
-    }
-
-    /// Adds processes. A process that responds at two URLs counts once, but each pod counts.
-    fn add(&mut self, found: Vec<Found>) {
-        let mut urls: HashMap<u64, String> =
-            self.processes.iter().map(|process| (process.digest, process.target.url.clone())).collect();
-        for (target, result) in found {
-            self.tried.insert(target.url.clone());
-            let reason = match result {
-                Err(reason) => reason,
-                Ok(Discovered::Annulus(_)) => {
-                    "this is an Annulus node; use `annulus migrate preflight` for it".to_owned()
-                }
-                Ok(Discovered::Dskit(process)) => {
-                    let first = urls.entry(process.digest).or_insert_with(|| target.url.clone());
-                    if *first == target.url || target.pod().is_some() {
-                        self.processes.push(*process);
-                    } else {
-                        self.context.contacts.note(&format!("{} is the same process as {first}", target.url));
-                    }
-                    continue;
-                }
-            };
-            self.failures.insert(target.url, reason);
-        }
-        self.reject_other_programs();
-    }
-
-    /// Sets aside each process that runs another program than the first process does.
-    fn reject_other_programs(&mut self) {
-        let Some(first) = self.processes.first().map(|process| process.config.process.program) else { return };
-        self.processes.retain(|process| {
-            let program = process.config.process.program;
-            if program != first {
-                let reason = format!(
-                    "it runs {program}, but the first process runs {first}; inspect one cluster at a time. If the two \
-                     have merged, see `annulus explain merge`"
-                );
-                self.failures.insert(process.target.url.clone(), reason);
-            }
-            program == first
-        });
+        &self.found.fleet
     }
 
     /// Collects the rings from the processes, from `--ring` and from the stores' keys.
     async fn find_rings(&mut self) {
         let context = self.context;
-        self.gossip = Gossip::new(context, &self.processes);
+        self.gossip = Gossip::new(context, &self.found.fleet);
         self.rings.clear();
         let mut configured = BTreeMap::new();
-        for config in self.processes.iter().map(|process| &process.config) {
+        for config in self.found.fleet.iter().map(|process| &process.config) {
             let rings = config.process.rings.iter().zip(&config.locations);
             let rings = rings.filter(|(ring, _)| context.options.selects(&ring.spec.key, &ring.spec.name));
             configured.extend(rings.map(|(ring, location)| (ring.spec.key.clone(), location.is_partition_ring)));
         }
         for (key, is_partition_ring) in configured {
-            let server = stores::choose(context, &self.processes, &key, &self.servers()).await;
+            let server = stores::choose(context, &self.found.fleet, &key, &self.servers()).await;
             self.rings.insert(key, Ring { server, is_partition_ring, listing_error: None });
         }
         for given in &context.options.rings {
@@ -158,7 +103,7 @@ impl<'a> Fleet<'a> {
 
     /// Returns the key for a value of `--ring`. A value that no process knows is taken to be a key.
     fn key_of(&self, given: &str) -> String {
-        let processes = self.processes.iter().map(|process| &process.config.process);
+        let processes = self.found.fleet.iter().map(|process| &process.config.process);
         let rings = processes.flat_map(|process| process.rings.iter().chain(&process.other_rings));
         let known: BTreeMap<&str, &str> = rings.map(|ring| (&*ring.spec.key, &*ring.spec.name)).collect_map();
         let found = known.iter().find(|(key, name)| **key == given || **name == given).map(|(key, _)| *key);
@@ -198,17 +143,17 @@ impl<'a> Fleet<'a> {
         if !given.is_empty() {
             return given.iter().cloned().collect();
         }
-        if self.processes.is_empty() {
+        if self.found.fleet.is_empty() {
             return DEFAULT_PREFIXES.into_iter().map(str::to_owned).collect();
         }
-        self.processes.iter().flat_map(|process| &process.config.prefixes).cloned().collect()
+        self.found.fleet.iter().flat_map(|process| &process.config.prefixes).cloned().collect()
     }
 
     /// Returns the keys under a prefix that may hold a ring.
     async fn candidates(&self, server: &Server, prefix: &str) -> Result<Vec<String>, String> {
         // A listing of the empty prefix has the keys of every other user of the store, so only --prefix requests it.
         if prefix.is_empty() && self.context.options.prefixes.is_empty() {
-            let keys: BTreeSet<_> = self.processes.iter().flat_map(|process| &process.config.ring_keys).collect();
+            let keys: BTreeSet<_> = self.found.fleet.iter().flat_map(|process| &process.config.ring_keys).collect();
             return Ok(keys.into_iter().cloned().collect());
         }
         server.list(&self.context.contacts, prefix).await
@@ -238,9 +183,13 @@ impl<'a> Fleet<'a> {
                     !self.rings.contains_key(key) && prefixes.iter().any(|prefix| key.starts_with(prefix.as_str()))
                 };
                 let keys = view.pairs.iter().map(|pair| pair.key.as_str()).filter(|key| is_new(key));
-                let keys: Vec<&str> =
-                    keys.filter(|key| is_in_use(&gossiped(&view, key))).take(MAX_LISTED_KEYS).collect();
-                for key in keys {
+                let keys: Vec<&str> = keys.filter(|key| is_in_use(&gossiped(&view, key))).collect();
+                if keys.len() > MAX_LISTED_KEYS {
+                    let reason =
+                        format!("gossip has more than {MAX_LISTED_KEYS} other rings; name the rings with --ring");
+                    self.add_unlisted(Err(reason.clone()), reason);
+                }
+                for key in keys.into_iter().take(MAX_LISTED_KEYS) {
                     self.add_unconfigured(key, None).await;
                 }
             }
@@ -278,18 +227,9 @@ impl<'a> Fleet<'a> {
         let mut inspection = self.inspection();
         let view = self.sample(&mut inspection).await;
         self.check_seeds(&mut inspection, view).await;
-        let mut leads = leads::by_url(inspection.leads(), &self.processes, port);
-        leads.retain(|url, sources| {
-            !self.tried.contains(url) && (sources.contains(&LeadSource::Live) || !self.unqueried.contains_key(url))
-        });
-        let followed = leads::follow(self.context, &leads, self.is_local().await).await;
-        self.unqueried.retain(|url, _| !leads.contains_key(url));
-        self.unqueried.extend(followed.unqueried);
-        self.tried.extend(followed.refused.keys().cloned());
-        self.failures.extend(followed.refused);
-        let before = self.processes.len();
-        self.add(followed.found);
-        self.processes.len() != before
+        let leads = leads::by_url(inspection.leads(), &self.found.fleet, port);
+        let is_local = self.is_local().await;
+        self.found.follow(self.context, leads, is_local).await
     }
 
     /// Records the seeds that `view` does not list. `--gossip` replaces the seeds, which must not get its credentials.
@@ -298,7 +238,7 @@ impl<'a> Fleet<'a> {
             && let Some(view) = view
             && self.context.access.gossip.is_empty()
         {
-            inspection.record_seeds(seeds::check(self.context, &self.processes, ports, &view).await);
+            inspection.record_seeds(seeds::check(self.context, &self.found, ports, &view).await);
         }
     }
 
@@ -307,7 +247,7 @@ impl<'a> Fleet<'a> {
         let servers = self.servers();
         let sources = servers.iter().flat_map(|server| server.addresses()).chain(&self.context.access.gossip);
         let checks = sources.map(|address| contacts::is_loopback(address, self.context.options.timeout));
-        self.processes.iter().all(|process| process.is_local) && join_all(checks).await.into_iter().all(|local| local)
+        self.found.fleet.iter().all(|process| process.is_local) && join_all(checks).await.into_iter().all(|local| local)
     }
 
     fn selects(&self, key: &str) -> bool {
@@ -319,15 +259,15 @@ impl<'a> Fleet<'a> {
         let options = self.context.options;
         let mut inspection = Inspection::new();
         inspection.set_partial(!options.rings.is_empty());
-        for process in &self.processes {
+        for process in &self.found.fleet {
             let mut described = process.config.process.clone();
             described.other_rings.extend(described.rings.extract_if(.., |ring| !self.selects(&ring.spec.key)));
             inspection.add_process(&process.target.url, Ok(described));
         }
-        for (url, reason) in &self.failures {
+        for (url, reason) in &self.found.failures {
             inspection.add_process(url, Err(reason.clone()));
         }
-        for (url, reason) in &self.unqueried {
+        for (url, reason) in &self.found.unqueried {
             inspection.add_unqueried(url, reason);
         }
         let heartbeat_period = options.heartbeat_period;
@@ -349,7 +289,11 @@ impl<'a> Fleet<'a> {
     /// Samples the fleet until the window ends. Returns the evidence and the nominal length of the window.
     pub(super) async fn observe(&mut self, output: Format) -> (Inspection, Duration) {
         let mut inspection = self.inspection();
-        let start_times = self.record_metrics(&mut inspection, process::scrape(&self.processes, None).await);
+        let start_times = self.record_metrics(&mut inspection, process::scrape(&self.found.fleet, None).await);
+        let outsiders = &self.found.outsiders;
+        for (outsider, scraped) in outsiders.iter().zip(process::scrape(outsiders, None).await) {
+            inspection.add_outsider(&outsider.target.url, outsider.config.process.clone(), scraped.metrics);
+        }
         let fixed = self.context.options.window;
         let bar = progress_bar(output);
         let start = Instant::now();
@@ -369,7 +313,7 @@ impl<'a> Fleet<'a> {
         };
         self.check_seeds(&mut inspection, view).await;
         loop {
-            self.record_metrics(&mut inspection, process::scrape(&self.processes, Some(&start_times)).await);
+            self.record_metrics(&mut inspection, process::scrape(&self.found.fleet, Some(&start_times)).await);
             let Some(wait) = inspection.next_scrape().filter(|_| fixed.is_none()) else { break };
             show_progress(&bar, start, inspection.window(), wait).await;
         }
@@ -396,7 +340,7 @@ impl<'a> Fleet<'a> {
     /// Records one scrape of each process, and returns their start times.
     fn record_metrics(&self, inspection: &mut Inspection, scraped: Vec<Scraped>) -> Vec<Option<String>> {
         let mut start_times = Vec::new();
-        for (process, Scraped { mut metrics, start_time }) in self.processes.iter().zip(scraped) {
+        for (process, Scraped { mut metrics, start_time }) in self.found.fleet.iter().zip(scraped) {
             if let Ok(metrics) = &mut metrics {
                 metrics.clients.retain(|client| client.ring.as_ref().is_none_or(|key| self.selects(key)));
             }

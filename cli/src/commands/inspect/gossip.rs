@@ -1,7 +1,8 @@
 //! Chooses the gossip members to read, and reads their state.
 //!
 //! A member's view can be partial, for example just after it has started. Several members are therefore read, and the
-//! view with the most live members is used. Views are never merged, because that would hide a split cluster.
+//! view with the most live members is used. Views are never merged, because that would hide a split cluster. An item
+//! of `join_members` may lead to another cluster, so its view counts only if it lists a queried process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,11 +10,12 @@ use std::net::SocketAddr;
 use annulus::config::{TransportKind, format_duration};
 use annulus::readers::{GossipError, GossipReader, GossipState, resolve_seed};
 use annulus_core::cold::ColdSort as _;
+use annulus_core::ring::fleet::without_random_suffix;
 use annulus_core::wire::Label;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::contacts::{host_of, host_port, may_follow};
+use super::contacts::may_follow;
 use super::context::Context;
 use super::gossip_page::Pages;
 use super::process::Process;
@@ -29,6 +31,14 @@ struct Seed {
     labels: Vec<Label>,
     /// Whether the process that named the seed is local. `None` for a seed from the command line.
     source_is_local: Option<bool>,
+    /// Whether the name is an item of `join_members`, rather than a process's own address or an option.
+    may_be_stale: bool,
+}
+
+/// An address of a seed.
+struct Candidate<'s> {
+    address: SocketAddr,
+    seed: &'s Seed,
 }
 
 /// The settings with which a member is read.
@@ -50,6 +60,10 @@ pub(super) struct Ports {
     reader: Result<GossipReader, String>,
     seeds: Vec<Seed>,
     transports: Vec<TransportKind>,
+    /// The member names of the queried processes, without a random suffix.
+    names: BTreeSet<String>,
+    /// The gossip addresses of the queried processes.
+    addresses: BTreeSet<SocketAddr>,
     /// The member with the best view. Later samples read only this member, so that they are comparable.
     preferred: Option<Route>,
 }
@@ -73,13 +87,13 @@ impl Gossip {
 impl Ports {
     fn new(context: &Context<'_>, processes: &[Process]) -> Option<Self> {
         let access = &context.access;
-        let gossiping = || processes.iter().filter_map(|process| Some((process, process.config.gossip.as_ref()?)));
+        let gossiping = || processes.iter().filter(|process| process.gossips());
         let label_of = |process: &Process| {
             let configured = process.config.process.gossip.label.as_ref().and_then(|label| Label::new(label).ok());
             access.label.clone().or(configured).unwrap_or(Label::NONE)
         };
         let mut counts: BTreeMap<Vec<u8>, (usize, Label)> = BTreeMap::new();
-        for label in gossiping().map(|(process, _)| label_of(process)) {
+        for label in gossiping().map(label_of) {
             counts.entry(label.as_bytes().to_vec()).or_insert((0, label)).0 += 1;
         }
         let mut counts = Vec::from_iter(counts.into_values());
@@ -89,24 +103,29 @@ impl Ports {
             labels.push(access.label.clone().unwrap_or(Label::NONE));
         }
 
-        let given = |name: &String| Seed { name: name.clone(), labels: labels.clone(), source_is_local: None };
+        let given = |name: &String| Seed {
+            name: name.clone(),
+            labels: labels.clone(),
+            source_is_local: None,
+            may_be_stale: false,
+        };
         let mut seeds: Vec<Seed> = access.gossip.iter().map(given).collect();
         if seeds.is_empty() {
             // Processes with the most common label come first, then their seeds.
             let mut ordered: Vec<_> = gossiping().collect();
-            ordered.cold_sort_by_key(|(process, _)| label_of(process) != labels[0]);
+            ordered.cold_sort_by_key(|process| label_of(process) != labels[0]);
             let seed = |process: &Process, name: String| Seed {
                 name,
                 labels: vec![label_of(process)],
                 source_is_local: Some(process.is_local),
+                may_be_stale: false,
             };
-            for (process, endpoint) in ordered.iter().take(MAX_MEMBERS - BATCH) {
-                let host = endpoint.host.clone().or_else(|| host_of(&process.target.url));
-                seeds.extend(host.map(|host| seed(process, host_port(&host, endpoint.port))));
+            for process in ordered.iter().take(MAX_MEMBERS - BATCH) {
+                seeds.extend(process.gossip_address().map(|address| seed(process, address)));
             }
-            if let Some((process, _)) = ordered.first() {
-                let names = &process.config.process.gossip.seeds;
-                seeds.extend(names.iter().take(MAX_MEMBERS).map(|name| seed(process, name.clone())));
+            if let Some(process) = ordered.first() {
+                let names = process.config.process.gossip.seeds.iter().take(MAX_MEMBERS);
+                seeds.extend(names.map(|name| Seed { may_be_stale: true, ..seed(process, name.clone()) }));
             }
         }
         let transports = match access.transport {
@@ -114,8 +133,10 @@ impl Ports {
             None if processes.is_empty() => vec![TransportKind::Tcp, TransportKind::Udp],
             None => vec![TransportKind::Tcp],
         };
-        let reader = access.gossip_reader(gossiping().any(|(_, endpoint)| endpoint.tls));
-        (!seeds.is_empty()).then_some(Self { reader, seeds, transports, preferred: None })
+        let reader = access.gossip_reader(gossiping().any(|process| process.config.gossip.tls));
+        let names = gossiping().map(|process| process.config.process.gossip.node_name.clone()).collect();
+        let addresses = gossiping().filter_map(|process| process.gossip_address()?.parse().ok()).collect();
+        (!seeds.is_empty()).then_some(Self { reader, seeds, transports, names, addresses, preferred: None })
     }
 
     async fn read(&mut self, context: &Context<'_>) -> Result<View, String> {
@@ -126,8 +147,8 @@ impl Ports {
         }
         let (members, mut errors) = self.resolve(context).await;
         for batch in members.chunks(BATCH) {
-            context.contacts.announce("gossip", batch.iter().map(|(address, _)| address.to_string()));
-            let results = join_all(batch.iter().map(|(address, labels)| self.try_member(context, *address, labels)));
+            context.contacts.announce("gossip", batch.iter().map(|member| member.address.to_string()));
+            let results = join_all(batch.iter().map(|member| self.try_member(context, member)));
             let mut best: Option<(Route, View)> = None;
             for result in results.await {
                 match result {
@@ -148,8 +169,8 @@ impl Ports {
         Err(format!("no gossip member could be read ({}){advice}", errors.join("; ")))
     }
 
-    /// Returns the addresses that may be contacted, each with its labels, and the reasons for seeds without any.
-    async fn resolve(&self, context: &Context<'_>) -> (Vec<(SocketAddr, Vec<Label>)>, Vec<String>) {
+    /// Returns the addresses that may be contacted, and the reasons for seeds without any.
+    async fn resolve(&self, context: &Context<'_>) -> (Vec<Candidate<'_>>, Vec<String>) {
         let lookups = self.seeds.iter().map(|seed| timeout(context.options.timeout, resolve_seed(&seed.name)));
         let mut members = Vec::new();
         let mut errors = Vec::new();
@@ -161,7 +182,7 @@ impl Ports {
                 Ok(Ok(addresses)) => {
                     for address in addresses.into_iter().filter(|address| seen.insert(*address)) {
                         if seed.source_is_local.is_none_or(|is_local| may_follow(address.ip(), is_local)) {
-                            members.push((address, seed.labels.clone()));
+                            members.push(Candidate { address, seed });
                         } else {
                             errors
                                 .push(format!("{address} in /config is valid only on the process's own host or link"));
@@ -175,24 +196,32 @@ impl Ports {
     }
 
     /// Tries each transport and label at one address, within one timeout.
-    async fn try_member(
-        &self,
-        context: &Context<'_>,
-        address: SocketAddr,
-        labels: &[Label],
-    ) -> Result<(Route, View), String> {
+    async fn try_member(&self, context: &Context<'_>, member: &Candidate<'_>) -> Result<(Route, View), String> {
+        let Candidate { address, seed } = *member;
         let deadline = tokio::time::Instant::now() + context.options.timeout;
         let mut first_error = None;
         for &transport in &self.transports {
-            for label in labels.iter().take_while(|_| tokio::time::Instant::now() < deadline) {
+            for label in seed.labels.iter().take_while(|_| tokio::time::Instant::now() < deadline) {
                 let route = Route { address, transport, label: label.clone() };
                 match self.pull(context, &route).await {
+                    Ok(view) if seed.may_be_stale && !self.lists_a_process(&view) => {
+                        return Err(format!("{address}: the member lists none of the queried processes"));
+                    }
                     Ok(view) => return Ok((route, view)),
                     Err(error) => first_error = first_error.or_else(|| Some(error.to_string())),
                 }
             }
         }
         Err(format!("{address}: {}", first_error.unwrap_or_default()))
+    }
+
+    fn lists_a_process(&self, view: &View) -> bool {
+        let is_known = |name: &str| self.names.contains(name);
+        !self.addresses.is_disjoint(&view.addresses)
+            || view
+                .members
+                .iter()
+                .any(|one| is_known(&one.name) || without_random_suffix(&one.name).is_some_and(is_known))
     }
 
     /// Reads the member at `address` with the transport and label that gave the latest view, if there is one.

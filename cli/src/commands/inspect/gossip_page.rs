@@ -66,7 +66,7 @@ impl Pages {
     pub(super) fn new(context: &Context<'_>, processes: &[Process]) -> Option<Self> {
         let mut members = Vec::new();
         let mut counts = BTreeMap::<String, usize>::new();
-        for process in processes.iter().filter(|one| one.target.pod().is_some() && one.config.gossip.is_some()) {
+        for process in processes.iter().filter(|one| one.target.pod().is_some() && one.gossips()) {
             let label = process.config.process.gossip.label.clone().unwrap_or_default();
             *counts.entry(label.clone()).or_default() += 1;
             members.push((process.target.clone(), label));

@@ -15,7 +15,10 @@ pub(super) type Leads = BTreeMap<String, Vec<LeadSource>>;
 /// The result of following leads.
 #[derive(Default)]
 pub(super) struct Followed {
+    /// The results at the addresses of the fleet's instances and members.
     pub(super) found: Vec<Found>,
+    /// The processes to which only a seed leads.
+    pub(super) outsiders: Vec<Process>,
     /// The reason why a live instance or member may not be contacted, by URL.
     pub(super) refused: BTreeMap<String, String>,
     /// The reason why a seed or an old entry gave no process, by URL.
@@ -58,15 +61,18 @@ pub(super) async fn follow(context: &Context<'_>, leads: &Leads, is_local: bool)
         }
     }
     for ((target, result), sources) in process::discover(context, targets).await.into_iter().zip(contacted) {
-        let is_wanted = match &result {
-            Ok(Discovered::Dskit(process)) => sources.iter().any(|source| source.accepts(&process.config.process)),
+        let is_in_fleet = match &result {
+            Ok(Discovered::Dskit(process)) => sources.iter().any(|source| source.vouches_for(&process.config.process)),
             _ => sources.contains(&LeadSource::Live),
         };
-        if is_wanted {
-            followed.found.push((target, result));
-        } else {
-            let reason = if result.is_ok() { "another process runs there" } else { "no configuration could be read" };
-            followed.unqueried.insert(target.url, reason.to_owned());
+        match result {
+            _ if is_in_fleet => followed.found.push((target, result)),
+            Ok(Discovered::Dskit(process)) if sources.contains(&LeadSource::Seed) => followed.outsiders.push(*process),
+            _ => {
+                let reason =
+                    if result.is_ok() { "another process runs there" } else { "no configuration could be read" };
+                followed.unqueried.insert(target.url, reason.to_owned());
+            }
         }
     }
     followed

@@ -24,7 +24,7 @@ pub(super) struct Scrape {
     clients: BTreeMap<String, Client>,
     /// The `kv_name` label and the store of each client that has sent a request.
     store_clients: BTreeSet<(String, StoreKind)>,
-    has_gossip_peers: bool,
+    gossip_members: u64,
     hashes: BTreeSet<String>,
     reload_ok: Option<bool>,
     /// The value of `process_start_time_seconds`, which distinguishes processes.
@@ -115,7 +115,7 @@ impl Scrape {
             let store = sample.label("type").parse::<StoreKind>().ok().filter(|store| *store != StoreKind::Multi);
             self.store_clients.extend(store.map(|store| (sample.kv_name(), store)));
         } else if sample.name.ends_with(MEMBERS) {
-            self.has_gossip_peers |= sample.value > 1.0;
+            self.gossip_members = self.gossip_members.max(sample.value as u64);
         } else if sample.name == "process_start_time_seconds" {
             self.start_time = Some(sample.value.to_string());
         }
@@ -176,7 +176,7 @@ impl Scrape {
         Ok(Metrics {
             clients,
             store_clients: store_clients.collect(),
-            has_gossip_peers: self.has_gossip_peers,
+            gossip_members: self.gossip_members,
             runtime_hash,
             runtime_reload_ok: self.reload_ok,
             runtime: None,

@@ -10,7 +10,7 @@ use annulus_core::inspect::{Metrics, RuntimeFile};
 use reqwest::StatusCode;
 
 use super::annulus_node::NodeConfig;
-use super::contacts::is_loopback;
+use super::contacts::{host_of, host_port, is_loopback};
 use super::context::Context;
 use super::failure::Failure;
 use super::http::{Target, concurrently};
@@ -142,6 +142,18 @@ pub(super) async fn scrape(processes: &[Process], earlier: Option<&[Option<Strin
 }
 
 impl Process {
+    /// Returns whether a ring of the process's target uses gossip.
+    pub(super) const fn gossips(&self) -> bool {
+        self.config.process.gossip.is_needed
+    }
+
+    /// Returns the host and port at which the process would accept gossip.
+    pub(super) fn gossip_address(&self) -> Option<String> {
+        let endpoint = &self.config.gossip;
+        let host = endpoint.host.clone().or_else(|| host_of(&self.target.url))?;
+        Some(host_port(&host, endpoint.port))
+    }
+
     async fn scrape(&self, earlier: Option<&Option<String>>) -> Result<Scraped, String> {
         let mut scrape = Scrape::default();
         self.target.lines("/metrics", |lines| scrape.read(lines)).await?;

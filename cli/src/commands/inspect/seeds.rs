@@ -1,67 +1,136 @@
 //! Requests the gossip state from the seeds that are not members, to find the other side of a split.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use annulus::readers::{GossipError, resolve_seed};
-use annulus_core::inspect::SeedResponse;
+use annulus_core::inspect::{Seed, SeedResponse};
 use tokio::time::timeout;
 
 use super::contacts::may_follow;
 use super::context::Context;
+use super::found_processes::FoundProcesses;
 use super::gossip::Ports;
 use super::http::concurrently;
 use super::process::Process;
 use super::view::View;
 
 /// Maximum number of names that are resolved.
-const MAX_NAMES: usize = 256;
+const MAX_NAMES: usize = 1024;
 
-/// Maximum number of seeds that are contacted. Each may send the cluster's whole state.
-const MAX_CONTACTS: usize = 16;
+/// Maximum number of seeds that are contacted.
+const MAX_CONTACTS: usize = 1024;
 
-/// Returns the response of each seed that `view` does not list, by its address or else by its name.
+/// The number of seeds that are contacted at once. Each may send the cluster's whole state, so no further batch starts
+/// once that many have.
+const BATCH: usize = 64;
+
+/// Returns each seed that `view` does not list, by its address or else by its name.
 pub(super) async fn check(
     context: &Context<'_>,
-    processes: &[Process],
+    found: &FoundProcesses,
     ports: &Ports,
     view: &View,
-) -> BTreeMap<String, SeedResponse> {
+) -> BTreeMap<String, Seed> {
+    let mut seeds = BTreeMap::new();
+    let contacts = unlisted(context, &found.fleet, view, &mut seeds).await;
+    if contacts.is_empty() {
+        return seeds;
+    }
+    let mut processes = by_gossip_address(context, found).await;
+    let mut contacted = 0;
+    let mut states = 0;
+    for batch in contacts.chunks(BATCH) {
+        let responses = if contacted < MAX_CONTACTS && states < BATCH {
+            context.contacts.announce("gossip", batch.iter().map(ToString::to_string));
+            concurrently(batch.iter().map(|address| request(context, ports, *address))).await
+        } else {
+            vec![SeedResponse::OverLimit; batch.len()]
+        };
+        contacted += batch.len();
+        states += responses.iter().filter(|response| matches!(response, SeedResponse::Members(_))).count();
+        for (address, response) in batch.iter().zip(responses) {
+            let processes = processes.remove(address).unwrap_or_default();
+            seeds.insert(address.to_string(), Seed { response, processes });
+        }
+    }
+    seeds
+}
+
+/// Returns the addresses of the seeds that `view` does not list. Adds those that cannot be contacted to `left_out`.
+async fn unlisted(
+    context: &Context<'_>,
+    processes: &[Process],
+    view: &View,
+    left_out: &mut BTreeMap<String, Seed>,
+) -> Vec<SocketAddr> {
     // Each name, and whether all processes that have it are local.
     let mut names = BTreeMap::<&str, bool>::new();
-    for process in processes.iter().filter(|process| process.config.gossip.is_some()) {
+    for process in processes.iter().filter(|process| process.gossips()) {
         for name in &process.config.process.gossip.seeds {
             *names.entry(name).or_insert(true) &= process.is_local;
         }
     }
-    let limit = context.options.timeout;
-    let lookups = names.keys().take(MAX_NAMES).map(|name| async move { timeout(limit, resolve_seed(name)).await });
-    let mut resolved = concurrently(lookups).await.into_iter();
+    let mut resolved = concurrently(names.keys().take(MAX_NAMES).map(|name| resolve(context, name))).await.into_iter();
 
-    let mut responses = BTreeMap::new();
+    let mut leave_out = |name: String, response: SeedResponse| {
+        left_out.insert(name, Seed { response, processes: Vec::new() });
+    };
     let mut contacts = BTreeSet::new();
     for (name, is_local) in names {
-        let Some(Ok(Ok(addresses))) = resolved.next() else {
-            responses.insert(name.to_owned(), SeedResponse::Skipped);
+        let Some(addresses) = resolved.next() else {
+            leave_out(name.to_owned(), SeedResponse::OverLimit);
             continue;
         };
-        for address in addresses.into_iter().filter(|address| !view.addresses.contains(address)) {
-            if contacts.len() < MAX_CONTACTS && may_follow(address.ip(), is_local) {
+        if addresses.is_empty() {
+            leave_out(name.to_owned(), SeedResponse::Skipped);
+        }
+        for address in of_members_ip_version(addresses, view).filter(|address| !view.addresses.contains(address)) {
+            if may_follow(address.ip(), is_local) {
                 contacts.insert(address);
             } else {
-                responses.insert(address.to_string(), SeedResponse::Skipped);
+                leave_out(address.to_string(), SeedResponse::Skipped);
             }
         }
     }
-    context.contacts.announce("gossip", contacts.iter().map(ToString::to_string));
-    let results = concurrently(contacts.iter().map(|address| ports.read_at(context, *address))).await;
-    for (address, result) in contacts.iter().zip(results) {
-        let response = match result {
-            Some(Ok(view)) => SeedResponse::Members(view.members),
-            Some(Err(GossipError::Rejected(_))) => SeedResponse::Rejected,
-            Some(Err(_)) => SeedResponse::Unreachable,
-            None => SeedResponse::Skipped,
-        };
-        responses.insert(address.to_string(), response);
+    contacts.into_iter().collect()
+}
+
+/// Iterates over one address of each host. In a dual-stack network, a name has both of every member's addresses.
+fn of_members_ip_version(addresses: Vec<SocketAddr>, view: &View) -> impl Iterator<Item = SocketAddr> {
+    let is_used = |address: &SocketAddr| view.addresses.iter().any(|member| member.is_ipv4() == address.is_ipv4());
+    let has_used = addresses.iter().any(is_used);
+    addresses.into_iter().filter(move |address| !has_used || is_used(address))
+}
+
+/// Returns the URLs of the queried processes by the address at which they would accept gossip.
+async fn by_gossip_address(context: &Context<'_>, found: &FoundProcesses) -> BTreeMap<SocketAddr, Vec<String>> {
+    let processes = || found.fleet.iter().chain(&found.outsiders);
+    let lookups = processes().map(|process| async move {
+        match process.gossip_address() {
+            Some(address) => resolve(context, &address).await,
+            None => Vec::new(),
+        }
+    });
+    let mut urls = BTreeMap::<SocketAddr, Vec<String>>::new();
+    for (process, addresses) in processes().zip(concurrently(lookups).await) {
+        for address in addresses {
+            urls.entry(address).or_default().push(process.target.url.clone());
+        }
     }
-    responses
+    urls
+}
+
+/// Returns the addresses of a name, or none if the lookup fails.
+async fn resolve(context: &Context<'_>, name: &str) -> Vec<SocketAddr> {
+    timeout(context.options.timeout, resolve_seed(name)).await.ok().and_then(Result::ok).unwrap_or_default()
+}
+
+async fn request(context: &Context<'_>, ports: &Ports, address: SocketAddr) -> SeedResponse {
+    match ports.read_at(context, address).await {
+        Some(Ok(view)) => SeedResponse::Members(view.members),
+        Some(Err(GossipError::Rejected(_))) => SeedResponse::Rejected,
+        Some(Err(_)) => SeedResponse::Unreachable,
+        None => SeedResponse::Skipped,
+    }
 }

@@ -26,8 +26,9 @@ pub(super) fn report(report: &Report) -> String {
         let _ = writeln!(out, "next step: {step}");
     }
     if !report.processes.is_empty() {
-        let reached = report.processes.iter().filter(|process| process.error.is_none()).count();
-        let _ = writeln!(out, "processes: {reached} of {} read", report.processes.len());
+        let fleet = || report.processes.iter().filter(|process| process.in_fleet);
+        let reached = fleet().filter(|process| process.error.is_none()).count();
+        let _ = writeln!(out, "processes: {reached} of {} read", fleet().count());
     }
     if !report.blame.is_empty() {
         let heading = if report.verdict == Safety::Unsafe { "to blame" } else { "to check" };

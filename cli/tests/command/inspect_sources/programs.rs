@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Mock, Run, consul_with, cortex_config, gossip_address, inspect, inspect_with, node, response};
+use super::{Mock, assert_gate, consul_with, cortex_config, gossip_address, inspect, inspect_with, node, response};
 
 /// Serves a recorded process, which responds to other paths with `other_status`. Give the command `--consul`, and
 /// `--gossip` if the process gossips, so that it does not contact the recorded addresses.
@@ -16,13 +16,6 @@ fn replay(name: &str, other_status: &'static str, edit: fn(String) -> String) ->
         "/metrics" => response("200 OK", metrics.clone()),
         _ => response(other_status, ""),
     })
-}
-
-#[track_caller]
-fn assert_gate(run: &Run, name: &str, state: &str, reason: &str) {
-    let report = run.json();
-    let gate = report["gates"].as_array().unwrap().iter().find(|gate| gate["name"] == name).unwrap_or(&Value::Null);
-    assert!(gate["state"] == state && gate["reason"].as_str().unwrap().contains(reason), "{gate} in {report}");
 }
 
 #[test]

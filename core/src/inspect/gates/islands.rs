@@ -6,25 +6,25 @@
 use std::collections::BTreeMap;
 
 use super::members::{cut_off, gossiping};
+use crate::inspect::admission::Admission;
 use crate::inspect::check::{Check, group, list_labels, list_names};
 use crate::inspect::fleet::{Fleet, Node};
-use crate::inspect::input::SeedResponse;
 use crate::inspect::report::GateReport;
+use crate::inspect::seeds::Seeds;
 use crate::inspect::stage::Stage;
-use crate::migration::GateState::Closed;
+use crate::migration::GateState::{Closed, Unknown};
 use crate::migration::gates::ISLANDS;
 use crate::plural::counted;
 
-const SEED_REMEDY: &str =
-    "compare the labels and TLS settings. If a seed belongs to another cluster, remove it from join_members";
+const SEED_REMEDY: &str = "If a seed belongs to another cluster, remove it from join_members. If it is yours, add its \
+    URL, and compare the labels and TLS settings";
 
 pub(super) fn evaluate(fleet: &Fleet<'_>) -> Option<GateReport> {
-    let mut check = Check::of_fleet(ISLANDS);
+    let seeds = Seeds::of(fleet);
     if fleet.nodes.is_empty() || !fleet.has_reached(Stage::Wired) {
-        let labels = conflicting_labels(&fleet.nodes)?;
-        check.note(format!("these labels would split gossip: {}. Correct them in this step", list_labels(&labels)));
-        return Some(check.finish("the migrating rings do not use gossip yet"));
+        return before_wiring(fleet, &seeds);
     }
+    let mut check = Check::of_fleet(ISLANDS);
     let nodes = gossiping(fleet);
     if let Some(labels) = conflicting_labels(&nodes) {
         check.blame_labels("gossip is split, because processes reject each other's labels", &labels);
@@ -33,39 +33,85 @@ pub(super) fn evaluate(fleet: &Fleet<'_>) -> Option<GateReport> {
             let subject = counted(count, "running process is", "running processes are");
             format!("{subject} cut off from the gossip cluster: {list}. Check join_members and the network")
         });
+        check_unwired(&mut check, fleet);
     }
-    check_seeds(&mut check, fleet);
+    check_outsiders(&mut check, fleet, &nodes, &seeds);
+    check_seeds(&mut check, &seeds);
     check_rejoin(&mut check, &nodes);
     Some(check.finish("no process or seed is known to be cut off"))
 }
 
+/// Reports the settings that would split gossip, or join another cluster, when the first step restarts the processes.
+fn before_wiring(fleet: &Fleet<'_>, seeds: &Seeds<'_>) -> Option<GateReport> {
+    let mut check = Check::of_fleet(ISLANDS);
+    if let Some(labels) = conflicting_labels(&fleet.nodes) {
+        check.note(format!("these labels would split gossip: {}. Correct them in this step", list_labels(&labels)));
+    }
+    if seeds.outside.iter().any(|seed| seed.accepted) || !seeds.over_limit.is_empty() {
+        check_seeds(&mut check, seeds);
+    }
+    Some(check.finish("the migrating rings do not use gossip yet")).filter(|gate| !gate.messages.is_empty())
+}
+
+fn by_label<'a>(nodes: &[Node<'a>]) -> BTreeMap<&'a str, Vec<&'a str>> {
+    group(nodes.iter().map(|node| (node.process.gossip.sent_label(), node.name())))
+}
+
 /// Returns the processes by label, if one of them rejects the label of another.
 fn conflicting_labels<'a>(nodes: &[Node<'a>]) -> Option<BTreeMap<&'a str, Vec<&'a str>>> {
-    let labels =
-        group(nodes.iter().map(|node| (node.process.gossip.label.as_deref().unwrap_or_default(), node.name())));
+    let labels = by_label(nodes);
     (labels.len() > 1 && nodes.iter().any(|node| !node.process.gossip.verification_disabled)).then_some(labels)
 }
 
-fn check_seeds(check: &mut Check<'_>, fleet: &Fleet<'_>) {
-    let mut outside = Vec::new();
-    let mut unchecked = Vec::new();
-    for (address, response) in fleet.seeds {
-        match response {
-            SeedResponse::Members(peers) if fleet.has_any_member(peers) => {}
-            SeedResponse::Members(_) | SeedResponse::Rejected => outside.push(address.as_str()),
-            SeedResponse::Unreachable | SeedResponse::Skipped => unchecked.push(address.as_str()),
-        }
-    }
-    if !outside.is_empty() {
+/// Names the unwired processes for which the advice has no YAML because of their labels.
+fn check_unwired(check: &mut Check<'_>, fleet: &Fleet<'_>) {
+    let admission = Admission::of(fleet, &[]);
+    let barred = fleet.users().map(|user| user.node).filter(|node| !admission.admits(*node));
+    check.warn(barred.map(Node::name), |_, list| {
+        format!("{list} would be cut off once wired. First give all processes the same label")
+    });
+}
+
+fn check_outsiders<'a>(check: &mut Check<'a>, fleet: &Fleet<'a>, nodes: &[Node<'a>], seeds: &Seeds<'a>) {
+    let name = |outsider: &Node<'a>| fleet.outsider_name(*outsider);
+    check.blame(Closed, seeds.outsiders.iter().map(name), |count, list| {
+        let labels = group(seeds.outsiders.iter().map(|node| (node.process.gossip.sent_label(), name(node))));
+        format!(
+            "only a seed leads to {} outside the cluster: {list}. The labels are {} and {}",
+            counted(count, "process that gossips", "processes that gossip"),
+            list_labels(&by_label(nodes)),
+            list_labels(&labels)
+        )
+    });
+}
+
+fn check_seeds(check: &mut Check<'_>, seeds: &Seeds<'_>) {
+    if !seeds.outside.is_empty() {
         // The fault may be on either side, so the seeds are not blamed.
-        let subject = counted(outside.len(), "seed responds but is", "seeds respond but are");
-        let label = fleet.members.map_or("", |members| members.label.as_str());
-        check
-            .fail(Closed, format!("{subject} not in the gossip cluster with label {label:?}: {}", list_names(outside)));
+        let subject = counted(seeds.outside.len(), "seed responds but is", "seeds respond but are");
+        let list = list_names(seeds.outside.iter().map(|seed| seed.address));
+        check.fail(Closed, format!("{subject} not in the gossip cluster with label {:?}: {list}", seeds.label));
+    }
+    if !seeds.outside.is_empty() || !seeds.outsiders.is_empty() {
         check.fail(Closed, SEED_REMEDY.to_owned());
     }
-    check.warn(unchecked, |count, list| {
+    if !seeds.over_limit.is_empty() {
+        let subject = counted(seeds.over_limit.len(), "seed was", "seeds were");
+        let list = list_names(seeds.over_limit.iter().copied());
+        check.fail(
+            Unknown,
+            format!(
+                "{subject} not checked, because too many seeds are not members: {list}. Shorten join_members, or check \
+                 these seeds and use --override islands=REASON"
+            ),
+        );
+    }
+    check.warn(seeds.unreachable.iter().copied(), |count, list| {
         format!("{} down or could not be checked from here: {list}", counted(count, "seed is", "seeds are"))
+    });
+    check.warn(seeds.idle.iter().copied(), |count, list| {
+        let subject = counted(count, "seed accepts", "seeds accept");
+        format!("{subject} connections for a process that does not gossip, as a sidecar does: {list}")
     });
 }
 

@@ -42,7 +42,7 @@ struct Attribution<'a> {
 
 impl<'a> Candidate<'a> {
     fn of(node: &Node<'a>) -> Self {
-        Self { name: node.url, member: node.process.gossip.node_name.as_str(), addr: authority(node.url) }
+        Self { name: node.url, member: node.process.gossip.node_name.as_str(), addr: node.authority() }
     }
 }
 
@@ -256,11 +256,4 @@ fn unmatched<'a>(
         }
     }
     (missing, ambiguous)
-}
-
-/// Returns the host and port of a URL.
-fn authority(url: &str) -> &str {
-    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
-    authority.rsplit_once('@').map_or(authority, |(_, host)| host)
 }

@@ -2,17 +2,23 @@
 //!
 //! One cluster has one bucket. Seeds alone prove nothing: they may differ by zone or role, two clusters both list a
 //! reused address, and one DNS name has different addresses in two namespaces. A directory's path may differ between
-//! hosts, so it counts only if the seeds differ too.
+//! hosts, and an object store's endpoint between zones, so those count only if the seeds differ too. So do labels
+//! that reject each other: they are a typing error within one cluster, or the end of a merge between two.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::members::gossiping;
 use crate::inspect::advice::RELABEL;
-use crate::inspect::check::{Check, MAX_GROUPS, list_names};
+use crate::inspect::check::{Check, MAX_GROUPS, group, list_names};
 use crate::inspect::fleet::Fleet;
-use crate::inspect::input::Storage;
+use crate::inspect::input::{GossipSettings, Storage};
 use crate::inspect::report::GateReport;
 use crate::migration::GateState::Closed;
 use crate::migration::gates::MERGE;
+use crate::wording::list_with;
+
+const CHECK_CLUSTER: &str = "Check that the processes are one cluster";
+const OVERRIDE: &str = "if the groups are one cluster, use --override merge=REASON";
 
 /// The processes that have the same storage.
 struct Group<'a> {
@@ -25,14 +31,19 @@ struct Group<'a> {
 impl Group<'_> {
     fn is_apart_from(&self, other: &Self) -> bool {
         let has_buckets = !self.storage.is_directory && !other.storage.is_directory;
+        let buckets_differ = has_buckets && self.storage.location != other.storage.location;
         let has_seeds = !self.seed_lists.is_empty() && !other.seed_lists.is_empty();
-        has_buckets || (has_seeds && self.seed_lists.is_disjoint(&other.seed_lists))
+        buckets_differ || (has_seeds && self.seed_lists.is_disjoint(&other.seed_lists))
     }
 
-    fn describe(&self) -> String {
+    fn describe(&self, groups: &[Self]) -> String {
+        let location = &self.storage.location;
+        let namesakes = groups.iter().filter(|other| other.storage.location == *location);
+        let number = namesakes.clone().position(|other| other.storage == self.storage).unwrap_or_default() + 1;
+        let server = if namesakes.count() > 1 { format!(" at endpoint {number}") } else { String::new() };
         let names = list_names(self.names.iter().copied());
         let seeds = list_names(self.seed_lists.iter().copied().flatten().map(String::as_str));
-        format!("bucket {:.200}, join_members [{seeds}]: {names}", self.storage.location)
+        format!("bucket {location:.200}{server}, join_members [{seeds}]: {names}")
     }
 }
 
@@ -44,22 +55,53 @@ pub(super) fn evaluate(fleet: &Fleet<'_>) -> Option<GateReport> {
     let groups = groups(fleet);
     let is_merged =
         groups.iter().enumerate().any(|(index, one)| groups[..index].iter().any(|other| one.is_apart_from(other)));
+    let descriptions = groups.iter().map(|group| group.describe(&groups));
+    let seed_lists = by_seed_list(fleet);
     if is_merged {
         // Only the operator knows which group is theirs, so none is blamed.
         check
             .fail(Closed, format!("the processes form {} groups, which appear to be different clusters", groups.len()));
-        for message in groups.iter().take(MAX_GROUPS).map(Group::describe).chain(remedy(fleet)) {
+        for message in descriptions.take(MAX_GROUPS).chain(remedy(fleet)) {
             check.fail(Closed, message);
         }
-    } else if groups.iter().all(|group| group.storage.is_directory) {
-        let seed_lists = fleet.nodes.iter().map(|node| &node.process.gossip.seeds).filter(|seeds| !seeds.is_empty());
-        if seed_lists.collect::<BTreeSet<_>>().len() > 1 {
-            check.note(
-                "join_members differs, and no bucket shows that the processes are one cluster. Check that".into(),
-            );
+    } else if seed_lists.len() > 1 {
+        let lists = seed_lists.iter().map(|(seeds, names)| {
+            format!("[{}] on {}", list_names(seeds.iter().map(String::as_str)), list_names(names.iter().copied()))
+        });
+        let difference = format!("join_members differs: {}", list_with(" and ", lists, MAX_GROUPS));
+        if labels_follow_seeds(fleet) {
+            check.fail(Closed, format!("{difference}. Their labels also keep them apart"));
+            check.fail(Closed, "pass only your own processes' URLs, without --http-port".to_owned());
+            check.fail(Closed, OVERRIDE.to_owned());
+        } else {
+            check.note(format!("{difference}. {CHECK_CLUSTER}"));
         }
+    } else if groups.len() > 1 && groups.iter().any(|one| one.seed_lists.is_empty() && !one.storage.is_directory) {
+        let groups = list_with(" and ", descriptions, MAX_GROUPS);
+        check.note(format!("the storage differs, and there are no seeds to compare: {groups}. {CHECK_CLUSTER}"));
     }
-    Some(check.finish("the buckets and seeds show no second cluster"))
+    Some(check.finish("the storage and the seeds show no second cluster"))
+}
+
+/// Returns `true` if two label settings reject each other, and no value of `join_members` occurs with both.
+fn labels_follow_seeds(fleet: &Fleet<'_>) -> bool {
+    let mut by_label = BTreeMap::<_, Vec<&GossipSettings>>::new();
+    for gossip in gossiping(fleet).iter().map(|node| &node.process.gossip).filter(|gossip| gossip.has_seeds()) {
+        by_label.entry((gossip.sent_label(), gossip.verification_disabled)).or_default().push(gossip);
+    }
+    let share_seeds = |some: &[&GossipSettings], others: &[&GossipSettings]| {
+        let seed_lists: BTreeSet<_> = some.iter().map(|gossip| &gossip.seeds).collect();
+        others.iter().any(|gossip| seed_lists.contains(&gossip.seeds))
+    };
+    by_label.values().any(|some| {
+        by_label.values().any(|others| !some[0].accepts(others[0].sent_label()) && !share_seeds(some, others))
+    })
+}
+
+/// Returns the processes that have seeds, by their value of `join_members`.
+pub(in crate::inspect) fn by_seed_list<'a>(fleet: &Fleet<'a>) -> BTreeMap<&'a BTreeSet<String>, Vec<&'a str>> {
+    let nodes = fleet.nodes.iter().filter(|node| node.process.gossip.has_seeds());
+    group(nodes.map(|node| (&node.process.gossip.seeds, node.name())))
 }
 
 /// Returns `true` if the gate blocks. Advice would then be derived from, and applied to, another cluster's processes.
@@ -91,7 +133,7 @@ fn groups<'a>(fleet: &Fleet<'a>) -> Vec<Group<'a>> {
 
 fn remedy(fleet: &Fleet<'_>) -> Vec<String> {
     let gossiping = fleet.nodes.iter().filter(|node| node.gossips());
-    let labels: BTreeSet<_> = gossiping.map(|node| node.process.gossip.label.as_deref().unwrap_or_default()).collect();
+    let labels: BTreeSet<_> = gossiping.map(|node| node.process.gossip.sent_label()).collect();
     let separation = if labels.is_empty() {
         "give each cluster its own prefix or store"
     } else {
@@ -102,5 +144,5 @@ fn remedy(fleet: &Fleet<'_>) -> Vec<String> {
     } else {
         "for the next YAML, pass only your own processes' URLs and --override others=REASON, without --http-port".into()
     };
-    vec![separation.to_owned(), next, "if the groups are one cluster, use --override merge=REASON".to_owned()]
+    vec![separation.to_owned(), next, OVERRIDE.to_owned()]
 }

@@ -43,6 +43,10 @@ fn sources(fleet: &Fleet<'_>) -> GateReport {
             format!("{addresses} not queried: {list} ({reason})")
         });
     }
+    check.warn(fleet.outsiders.iter().map(|node| node.url), |count, list| {
+        let subject = counted(count, "process is", "processes are");
+        format!("{subject} not counted in the fleet, because only a seed leads there: {list}")
+    });
     if fleet.rings.is_empty() && failed.is_empty() {
         check.fail(Unknown, "no ring was found. Give the URL of a process that uses a shared ring".to_owned());
     }

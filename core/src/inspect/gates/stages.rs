@@ -2,7 +2,7 @@
 
 use crate::inspect::check::{Check, group};
 use crate::inspect::convergence::Convergence;
-use crate::inspect::fleet::{Fleet, RingView, User};
+use crate::inspect::fleet::{Fleet, Node, RingView, User};
 use crate::inspect::observation::Store;
 use crate::inspect::report::GateReport;
 use crate::inspect::stage::Stage;
@@ -11,11 +11,11 @@ use crate::migration::GateState::{Closed, Unknown};
 use crate::migration::gates::STAGE;
 use crate::plural::counted;
 
-/// Evaluates the gate for a forward step: for each ring, and for the store clients that belong to none.
+/// Evaluates the gate for a forward step: for each ring, for the store clients that belong to none, and for outsiders.
 pub(in crate::inspect) fn before_step(fleet: &Fleet<'_>, convergence: &Convergence<'_>) -> Vec<GateReport> {
     let rings = fleet.rings.iter().map(|ring| of_ring(ring, stragglers(fleet, ring, convergence)));
     let clients = convergence.goal.and_then(|goal| unmatched_clients(fleet, goal, |stage| stage < goal));
-    rings.chain(clients).collect()
+    rings.chain(clients).chain(unwired_outsiders(fleet)).collect()
 }
 
 /// Evaluates the gate for a rollback, during which the processes may be at different stages.
@@ -124,6 +124,25 @@ fn unmatched_clients(fleet: &Fleet<'_>, goal: Stage, must_move: impl Fn(Stage) -
         });
     }
     Some(check.finish(""))
+}
+
+/// Returns a closed gate if an outsider uses only the old store, and so may be a reader that the migration has missed.
+fn unwired_outsiders(fleet: &Fleet<'_>) -> Option<GateReport> {
+    let uses_old_store = |node: &Node<'_>| {
+        let mut rings = node.rings().filter(|ring| !fleet.is_partial || fleet.has_ring(&ring.spec.key));
+        let mut clients = node.endpoint.metrics().into_iter().flat_map(|metrics| &metrics.store_clients);
+        rings.any(|ring| ring.store.is_remote()) || (!fleet.is_partial && clients.any(|one| one.store.is_remote()))
+    };
+    let unwired = fleet.outsiders.iter().copied().filter(|node| !node.gossips() && uses_old_store(node));
+    let mut check = Check::of_fleet(STAGE);
+    check.blame(Closed, unwired.map(|node| fleet.outsider_name(node)), |count, list| {
+        format!(
+            "only a seed leads to {} not wired to memberlist: {list}. Add the URL of each that is yours, to get its \
+             YAML. Remove the others from join_members",
+            counted(count, "process that is", "processes that are")
+        )
+    });
+    Some(check.finish("")).filter(|gate| gate.blocks() && fleet.has_reached(Stage::Wired))
 }
 
 fn meaning(stage: Stage, old_store: &str) -> String {

@@ -88,12 +88,14 @@ fn content(fleet: &Fleet<'_>, ring: &RingView<'_>, primary: &Desc, fleet_has_ins
 }
 
 /// Checks that the ingester ring has enough live instances or zones for its writes. The other rings work with fewer
-/// instances than replicas, and so do ingesters that consume partitions.
+/// instances than replicas, and so do ingesters that consume partitions, or that live stores have replaced.
 fn check_replicas(check: &mut Check<'_>, ring: &RingView<'_>, primary: &Desc) {
     let Some(replication) = ring.replication else { return };
     let Some(user) = ring.users.iter().find(|user| user.ring.spec.name == "ingester") else { return };
     let process = user.node.process;
-    if process.rings.iter().chain(&process.other_rings).any(|one| one.spec.name.starts_with("ingester-partitions")) {
+    let mut rings = process.rings.iter().chain(&process.other_rings);
+    let has_partitions = rings.any(|one| one.spec.name.starts_with("ingester-partitions"));
+    if has_partitions || !ring.users.iter().any(|user| user.node.process.required_roles.contains(&"ingester")) {
         return;
     }
     let factor = replication.factor;

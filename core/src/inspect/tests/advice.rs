@@ -63,7 +63,7 @@ fn wiring_adds_a_label_unless_a_process_may_gossip() {
     assert!(wire(|_| {}).yaml.contains("cluster_label"));
     for change in [
         wire(|world| world.members[1].is_given = false),
-        wire(|world| world.members[1].on_scrape = |metrics| Ok(Metrics { has_gossip_peers: true, ..metrics })),
+        wire(|world| world.members[1].on_scrape = |metrics| Ok(Metrics { gossip_members: 2, ..metrics })),
         wire(|world| world.configure = |process| add_compactor(process, StoreKind::Memberlist)),
     ] {
         assert!(!change.yaml.contains("cluster_label"), "{}", change.yaml);

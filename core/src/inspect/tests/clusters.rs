@@ -1,8 +1,8 @@
 //! Fleets that are more or less than one cluster.
 
-use super::model::{World, secs};
+use super::model::{Member, World, secs};
 use super::{STAGES, gates, reasons, warnings};
-use crate::inspect::{Process, Program, Replication, Safety, SeedResponse, Stage};
+use crate::inspect::{Metrics, Process, Program, Replication, Safety, Seed, SeedResponse, Stage};
 use crate::migration::GateState::Closed;
 use crate::migration::{Peer, PeerKind};
 
@@ -18,13 +18,29 @@ fn buckets_reveal_a_merge_although_seeds_and_labels_are_equal() {
 }
 
 #[test]
-fn different_seeds_give_a_warning_only_if_no_bucket_is_known() {
-    let mut world = World::at(Stage::Finished);
-    world.members[2].seed = "zone-b:7946";
-    assert_eq!(warnings(&world.inspect(), "merge"), "");
-    world.members.iter_mut().for_each(|member| member.storage = None);
+fn one_bucket_name_is_two_clusters_only_if_both_endpoints_and_seeds_differ() {
+    let inspect = |server: u64, seed: &'static str| {
+        let mut world = World::at(Stage::Finished);
+        world.members[2].server = server;
+        world.members[2].seed = seed;
+        world.inspect()
+    };
+    let endpoints = inspect(1, "gossip:7946");
+    assert_eq!((endpoints.verdict, &*warnings(&endpoints, "merge")), (Safety::Safe, ""));
+    let seeds = inspect(0, "other:7946");
+    assert_eq!(seeds.verdict, Safety::Safe);
+    assert!(warnings(&seeds, "merge").contains("[gossip:7946] on i0, i1 and [other:7946] on i2"), "{seeds:?}");
+    let both = inspect(1, "other:7946");
+    assert_eq!(gates(&both, Closed), ["merge"]);
+    assert!(reasons(&both).contains("s3:ours at endpoint 2, join_members [other:7946]: i2"), "{both:?}");
+}
+
+#[test]
+fn different_endpoints_give_a_warning_before_there_are_seeds() {
+    let mut world = World::at(Stage::Solo);
+    world.members[2].server = 1;
     let report = world.inspect();
-    assert!(report.verdict == Safety::Safe && warnings(&report, "merge").contains("join_members differs"));
+    assert!(report.verdict == Safety::Safe && warnings(&report, "merge").contains("endpoint 2"), "{report:?}");
 }
 
 #[test]
@@ -74,7 +90,7 @@ fn seed_blocks_only_if_it_responds_from_outside_the_cluster() {
         |name: &str| SeedResponse::Members(vec![Peer { name: name.to_owned(), ip: None, kind: PeerKind::Foreign }]);
     let mut inspection = World::at(Stage::Sealed).inspect_during(|_, _| {});
     let mut verdict = |response| {
-        inspection.record_seeds([("10.0.9.9:7946".to_owned(), response)].into());
+        inspection.record_seeds([("10.0.9.9:7946".to_owned(), Seed { response, processes: Vec::new() })].into());
         inspection.report(&[]).verdict
     };
     for response in [listing("i1-0badf00d"), SeedResponse::Unreachable, SeedResponse::Skipped] {
@@ -83,6 +99,44 @@ fn seed_blocks_only_if_it_responds_from_outside_the_cluster() {
     for response in [listing("other"), SeedResponse::Rejected] {
         assert_eq!(verdict(response), Safety::Unsafe);
     }
+    assert_eq!(verdict(SeedResponse::OverLimit), Safety::Unknown);
+}
+
+#[test]
+fn sidecar_is_excused_only_by_a_process_that_is_known_not_to_gossip() {
+    let verdict = |change: fn(&mut Member)| {
+        let mut world = World::at(Stage::Flipped);
+        let frontend = world.join_idle_seed();
+        frontend.has_sidecar = true;
+        frontend.is_given = false;
+        frontend.is_outsider = true;
+        change(frontend);
+        world.inspect_during(|_, _| {}).rollback_report(&[]).verdict
+    };
+    assert_eq!(verdict(|_| {}), Safety::Safe);
+    assert_eq!(verdict(|frontend| frontend.is_outsider = false), Safety::Unsafe);
+    assert_eq!(verdict(|frontend| frontend.on_scrape = |_| Err("timed out".to_owned())), Safety::Unsafe);
+    let gossips_alone = |frontend: &mut Member| frontend.on_scrape = |own| Ok(Metrics { gossip_members: 1, ..own });
+    assert_eq!(verdict(gossips_alone), Safety::Unsafe);
+}
+
+#[test]
+fn unwired_reader_behind_a_seed_blocks_the_seal_and_gets_yaml_once_it_is_named() {
+    let mut world = World::at(Stage::Flipped);
+    let reader = world.join(Stage::Solo);
+    reader.registers = false;
+    reader.is_seed = true;
+    reader.is_given = false;
+    reader.is_outsider = true;
+    let url = reader.url();
+    let inspection = world.inspect_during(|_, _| {});
+    let report = inspection.report(&[]);
+    assert_eq!((gates(&report, Closed), &report.blame[..]), (vec!["stage"], &[url][..]));
+    assert!(report.stage == Some(Stage::Flipped) && report.changes.is_empty(), "{report:?}");
+    assert_eq!(inspection.rollback_report(&[]).verdict, Safety::Safe);
+
+    world.members[3].is_given = true;
+    assert!(world.inspect().remedy);
 }
 
 #[test]

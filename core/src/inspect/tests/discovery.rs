@@ -33,7 +33,8 @@ fn entry_that_has_timed_out_leads_only_to_its_own_process() {
     world.gossip_fails = true;
     let entry = LeadSource::Entry { id: "i1".to_owned() };
     assert_eq!(hosts(&leads(&mut world), &entry), ["10.0.0.1"].into());
-    assert!(entry.accepts(&world.process(&world.members[1])) && !entry.accepts(&world.process(&world.members[2])));
+    assert!(entry.vouches_for(&world.process(&world.members[1])));
+    assert!(!entry.vouches_for(&world.process(&world.members[2])));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use rand::{RngExt, SeedableRng};
 use crate::clock::Now;
 use crate::inspect::{
     GossipSettings, Inspection, Metrics, MultiClient, Process, ProcessRing, Program, Replication, Report, RingSpec,
-    RingValue, RuntimeFile, SeedResponse, Stage, Storage, StoreBlock, StoreClient,
+    RingValue, RuntimeFile, Seed, SeedResponse, Stage, Storage, StoreBlock, StoreClient,
 };
 use crate::kv::StoreKind::{Consul, Memberlist, Multi};
 use crate::migration::{Peer, PeerKind};
@@ -49,22 +49,34 @@ pub(super) struct Member {
     pub(super) registers: bool,
     /// Whether the process's rings follow from its target.
     pub(super) has_known_rings: bool,
+    /// `false` for a process that neither uses a store nor gossips, such as a query frontend.
+    pub(super) uses_rings: bool,
+    /// Whether a proxy accepts connections to the gossip port while it is closed.
+    pub(super) has_sidecar: bool,
     pub(super) is_frozen: bool,
     /// Whether the process is alone in its own gossip cluster.
     pub(super) is_isolated: bool,
     /// Whether the other processes' seeds resolve to this process.
     pub(super) is_seed: bool,
+    /// Whether the inspector reaches its limit on contacts before this seed.
+    pub(super) is_over_limit: bool,
     /// The only item of `join_members`.
     pub(super) seed: &'static str,
     /// The bucket, or the directory if it starts with a slash.
     pub(super) storage: Option<&'static str>,
+    /// The digest of the object store's endpoint.
+    pub(super) server: u64,
     pub(super) zone: &'static str,
     /// Whether the inspector is given the process's URL.
     pub(super) is_given: bool,
+    /// Whether the inspector finds the process through a seed, unless it is given.
+    pub(super) is_outsider: bool,
     /// The share of mirror writes that fail.
     pub(super) failure_rate: f64,
     pub(super) label: &'static str,
     pub(super) verifies: bool,
+    /// Whether the process's version has cluster labels.
+    pub(super) has_labels: bool,
     pub(super) hash: &'static str,
     pub(super) reloads: bool,
     /// The runtime file, if it is not the one that leads to the process's stage.
@@ -162,16 +174,22 @@ impl World {
             state: InstanceState::Active,
             registers: true,
             has_known_rings: true,
+            uses_rings: true,
+            has_sidecar: false,
             is_frozen: false,
             is_isolated: false,
             is_seed: false,
+            is_over_limit: false,
             seed: "gossip:7946",
             storage: Some("s3:ours"),
+            server: 0,
             zone: "",
             is_given: true,
+            is_outsider: false,
             failure_rate: 0.0,
             label: "prod",
             verifies: true,
+            has_labels: true,
             hash: "a",
             reloads: true,
             runtime: None,
@@ -181,6 +199,16 @@ impl World {
             counters: [(0, 0); 2],
         });
         self.members.last_mut().unwrap()
+    }
+
+    /// Starts a process that does not gossip, but is among the seeds.
+    pub(super) fn join_idle_seed(&mut self) -> &mut Member {
+        let member = self.join(Stage::Solo);
+        member.registers = false;
+        member.uses_rings = false;
+        member.storage = None;
+        member.is_seed = true;
+        member
     }
 
     /// Unregisters and stops a process.
@@ -254,12 +282,14 @@ impl World {
             blocks: Vec::new(),
             roles: ROLES.into_iter().filter(|role| Some(*role) != self.missing_role).map(str::to_owned).collect(),
             required_roles: ROLES.into(),
-            storage: member
-                .storage
-                .map(|name| Storage { location: name.to_owned(), is_directory: name.starts_with('/') }),
+            storage: member.storage.map(|name| Storage {
+                location: name.to_owned(),
+                is_directory: name.starts_with('/'),
+                server: member.server,
+            }),
             gossip: GossipSettings {
                 node_name: member.id.clone(),
-                label: Some(member.label.to_owned()),
+                label: member.has_labels.then(|| member.label.to_owned()),
                 verification_disabled: !member.verifies,
                 seeds: (member.stages != [Stage::Solo; 2]).then(|| member.seed.to_owned()).into_iter().collect(),
                 never_rejoins: false,
@@ -267,7 +297,7 @@ impl World {
             },
             has_runtime_file: true,
         };
-        for ((name, key, path), stage) in RINGS.into_iter().zip(member.stages) {
+        for ((name, key, path), stage) in RINGS.into_iter().zip(member.stages).filter(|_| member.uses_rings) {
             let mut ring = ProcessRing {
                 spec: RingSpec {
                     name: name.to_owned(),
@@ -310,6 +340,9 @@ impl World {
         for member in self.members.iter().filter(|member| member.is_given) {
             inspection.add_process(&member.url(), Ok(self.process(member)));
         }
+        for member in self.members.iter().filter(|member| member.is_outsider && !member.is_given) {
+            inspection.add_outsider(&member.url(), self.process(member), (member.on_scrape)(member.metrics()));
+        }
         self.scrape(&mut inspection);
         inspection
     }
@@ -333,11 +366,14 @@ impl World {
         inspection.record_members(label, if gossip_fails { Err("connection refused".to_owned()) } else { Ok(peers) });
         let seeds = self.members.iter().filter(|member| member.is_seed && !gossips(member) && !gossip_fails);
         let response = |member: &Member| match member.stages {
+            _ if member.is_over_limit => SeedResponse::OverLimit,
+            [Stage::Solo, Stage::Solo] if member.has_sidecar => SeedResponse::Rejected,
             [Stage::Solo, Stage::Solo] => SeedResponse::Unreachable,
-            _ if member.label == label => SeedResponse::Members(vec![peer(member)]),
+            _ if member.label == label || !member.verifies => SeedResponse::Members(vec![peer(member)]),
             _ => SeedResponse::Rejected,
         };
-        inspection.record_seeds(seeds.map(|member| (format!("{}:7946", member.ip), response(member))).collect());
+        let seed = |member: &Member| Seed { response: response(member), processes: vec![member.url()] };
+        inspection.record_seeds(seeds.map(|member| (format!("{}:7946", member.ip), seed(member))).collect());
         let read = |fails: bool, ring: Option<&Desc>| match ring.filter(|ring| !ring.instances.is_empty()) {
             _ if fails => Err("connection refused".to_owned()),
             Some(ring) => Ok(RingValue::Instances(ring.clone())),
@@ -423,8 +459,12 @@ impl Member {
         let file = RuntimeFile { primary: Some(primary(stage)), mirror_enabled: Some(stage.mirrors()) };
         Metrics {
             clients: rings.map(client).collect(),
-            store_clients: store_clients.chain(self.other_clients.clone()).collect(),
-            has_gossip_peers: self.stages != [Stage::Solo; 2] && !self.is_isolated,
+            store_clients: store_clients.filter(|_| self.uses_rings).chain(self.other_clients.clone()).collect(),
+            gossip_members: match self.stages {
+                [Stage::Solo, Stage::Solo] => 0,
+                _ if self.is_isolated => 1,
+                _ => 2,
+            },
             runtime_hash: Some(self.hash.to_owned()),
             runtime_reload_ok: Some(self.reloads),
             runtime: Some(Ok(self.runtime.unwrap_or(file))),

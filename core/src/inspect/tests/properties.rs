@@ -21,16 +21,26 @@ fn random_fleet(seed: u64) -> (World, Stage) {
     // A separate generator keeps the layout independent of the faults that each test draws.
     let mut rng = SmallRng::seed_from_u64(!seed);
     let has_directories = rng.random_bool(0.3);
+    let has_zonal_endpoints = rng.random_bool(0.3);
     for member in &mut world.members {
         member.is_seed = rng.random();
         if has_directories {
             member.storage = Some(["/mnt/a", "/mnt/b"][rng.random_range(0..2)]);
+        } else if has_zonal_endpoints {
+            member.server = rng.random_range(0..3);
         } else {
             member.seed = ["zone-a:7946", "zone-b:7946", "readers:7946"][rng.random_range(0..3)];
             member.storage = member.storage.filter(|_| member.id == "i0" || rng.random_bool(0.7));
         }
     }
-    (world.migrated_to(stage), stage)
+    let mut world = world.migrated_to(stage);
+    for _ in 0..rng.random_range(0..3) {
+        let frontend = world.join_idle_seed();
+        frontend.has_sidecar = rng.random();
+        frontend.is_given = rng.random();
+        frontend.is_outsider = true;
+    }
+    (world, stage)
 }
 
 #[test]
@@ -126,12 +136,14 @@ fn merged_clusters_are_named_and_get_no_common_advice() {
         if stage == Stage::Solo {
             world.members.iter_mut().for_each(|member| member.storage = Some("s3:ours"));
         }
-        let storage = if stage == Stage::Solo || world.rng.random() { "s3:theirs" } else { "/theirs" };
+        let choices = if stage == Stage::Solo { 1 } else { 3 };
+        let storage = ["s3:theirs", "/theirs", "s3:ours"][world.rng.random_range(0..choices)];
         let their_stage = if world.rng.random() { stage } else { Stage::Finished };
         let first = world.members.len();
         for _ in 0..world.rng.random_range(1..3) {
             let other = world.join(their_stage);
             other.storage = Some(storage);
+            other.server = 9;
             other.seed = "theirs:7946";
         }
         let label = if world.rng.random() { "" } else { "prod" };
@@ -141,8 +153,8 @@ fn merged_clusters_are_named_and_get_no_common_advice() {
         for report in [inspection.report(&[]), inspection.rollback_report(&[])] {
             assert!(report.verdict == Safety::Unsafe && report.changes.is_empty() && !report.remedy, "{report:?}");
             let gate = report.gates.iter().find(|gate| gate.name == "merge").unwrap();
-            let group = gate.messages.iter().find(|message| message.contains(storage)).unwrap();
-            assert!(group.contains(&format!("]: i{first}")) && !group.contains("i0"), "{group}");
+            let group = gate.messages.iter().find(|message| message.contains(&format!("i{first}"))).unwrap();
+            assert!(group.contains(storage) && !group.contains("i0"), "{group}");
         }
     }
 }

@@ -1,4 +1,5 @@
 //! Grafana Tempo. Version 2 has ingesters and compactors, which version 3 replaces with live stores and workers.
+//! From 2.9 on, live stores can also run beside the ingesters, or instead of them.
 
 use super::{Dialect, FAST_HEARTBEAT, FORGET, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, RANDOM_NAME, Ring, Settings, TOKENS};
 use crate::config::dskit::values::integer;
@@ -13,18 +14,26 @@ pub(super) const TEMPO: Dialect = Dialect {
             .defaults(&[ONE_REPLICA, FAST_HEARTBEAT, LONG_TIMEOUT]),
         Ring::new("live-store", "live_store.ring")
             .read_by(PARTITION_READERS)
-            .only_if(|settings| is_version_3(settings) || needs_server(settings, "live_store.ring"))
-            .joined_if(|settings| is_version_3(settings) && settings.runs("live-store"))
+            .only_if(|settings| {
+                has_live_partitions(settings)
+                    || settings.is_on(QUERIES_LIVE_STORES)
+                    || needs_server(settings, "live_store.ring")
+            })
+            .joined_if(is_live_store)
             .defaults(&[ONE_TOKEN, ONE_REPLICA, FAST_HEARTBEAT, (FORGET, "2")]),
         Ring::partitions("ingester", "ingester.partition_ring")
             .key("ingester-partitions")
             .read_by(&["distributor", "block-builder", "metrics-generator"])
-            .only_if(|settings| !is_version_3(settings) && settings.is_on("ingest.enabled")),
+            .only_if(|settings| {
+                let is_replaced = settings.is_on(LIVE_PARTITIONS) && !settings.runs("ingester");
+                !is_version_3(settings) && settings.is_on("ingest.enabled") && !is_replaced
+            }),
         Ring::partitions("live-store", "live_store.partition_ring")
             .flags("live-store.partition-ring.")
             .key("livestore-partitions")
             .read_by(PARTITION_READERS)
-            .only_if(is_version_3),
+            .only_if(has_live_partitions)
+            .joined_if(is_live_store),
         Ring::new("distributor", "distributor.ring")
             .flags("distributor.ring.")
             .only_if(|settings| settings.is(RATE_STRATEGY, "global") || settings.is(OLD_RATE_STRATEGY, "global"))
@@ -51,7 +60,13 @@ pub(super) const TEMPO: Dialect = Dialect {
     ],
     groups: &[("all", COMPONENTS), (SCALABLE, COMPONENTS)],
     other_targets: &["backend-scheduler", "metrics-generator-no-local-blocks", "query-frontend"],
-    switches: &[("distributor.rate-limit-strategy", RATE_STRATEGY), ("", OLD_RATE_STRATEGY), ("", "ingest.enabled")],
+    switches: &[
+        ("distributor.rate-limit-strategy", RATE_STRATEGY),
+        ("", OLD_RATE_STRATEGY),
+        ("", "ingest.enabled"),
+        ("", LIVE_PARTITIONS),
+        ("", QUERIES_LIVE_STORES),
+    ],
     old_runtime_section: None,
     store: "memberlist",
     gossip: &[
@@ -76,13 +91,33 @@ const GENERATOR_STORAGE: &str = "metrics_generator.storage.path";
 const RATE_STRATEGY: &str = "overrides.defaults.ingestion.rate_strategy";
 const OLD_RATE_STRATEGY: &str = "overrides.ingestion_rate_strategy";
 
-/// Infers the version from the target and from the sections that only one version has.
-fn is_version_3(settings: &Settings) -> bool {
+/// The switch with which Tempo 2 assigns partitions to live stores instead of ingesters.
+pub(in crate::config::dskit) const LIVE_PARTITIONS: &str = "partition_ring_live_store";
+
+/// The switch with which the queriers of Tempo 2 read from live stores instead of ingesters.
+pub(in crate::config::dskit) const QUERIES_LIVE_STORES: &str = "querier.query_live_store";
+
+/// Infers the version from the settings that only one version has, and from the target.
+pub(in crate::config::dskit) fn is_version_3(settings: &Settings) -> bool {
+    let has = |sections: &[&str]| sections.iter().any(|section| settings.has_section(section));
+    if has(&["ingester", "compactor"]) || settings.is_set(LIVE_PARTITIONS) {
+        return false;
+    }
     if settings.runs("live-store") != settings.runs("ingester") {
         return settings.runs("live-store");
     }
-    let has = |sections: &[&str]| sections.iter().any(|section| settings.has_section(section));
-    !has(&["ingester", "compactor"]) && has(&["live_store", "backend_worker", "ingest"])
+    has(&["live_store", "backend_worker", "ingest"])
+}
+
+/// Returns `true` if the process runs a live store. In Tempo 2, the targets that include an ingester have none.
+fn is_live_store(settings: &Settings) -> bool {
+    settings.runs("live-store") && (is_version_3(settings) || !settings.runs("ingester"))
+}
+
+/// Returns `true` if the process owns or reads the partitions of live stores, provided that it uses partitions at all.
+fn has_live_partitions(settings: &Settings) -> bool {
+    let is_selected = settings.is_on("ingest.enabled") && settings.is_on(LIVE_PARTITIONS);
+    is_version_3(settings) || is_live_store(settings) || is_selected
 }
 
 /// Returns `true` if a ring's store needs Consul or etcd. Tempo's readers open a ring even if its component runs nowhere,

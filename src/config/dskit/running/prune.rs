@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 use annulus_core::inspect::Program;
 
 use super::blocks::HA_TRACKER_SWITCH;
+use super::roles::WRITES_TO_INGESTERS;
 use super::{COMPARTMENTS, KEEPS_TOKENS, dialect, id_key, shared_block, storage};
 
 /// Keys outside the ring blocks, besides each program's switches.
@@ -16,6 +17,7 @@ const KEYS: &[&str] = &[
     "target",
     COMPARTMENTS,
     HA_TRACKER_SWITCH,
+    WRITES_TO_INGESTERS,
     "server.http_path_prefix",
     "ruler.distributor.address",
     "ruler.query_frontend.address",

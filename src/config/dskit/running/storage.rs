@@ -1,6 +1,8 @@
 //! Finds the bucket or directory in which a process keeps its blocks or chunks.
 //!
-//! Endpoints are not read: they may differ between the zones of one cluster, and may contain credentials.
+//! An endpoint may contain credentials, so only a digest of its host and port leaves this module.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use annulus_core::inspect::{Program, Storage};
 
@@ -32,6 +34,9 @@ const PARTS: &[&str] = &[
     "prefix",
 ];
 
+/// The settings of a backend that name its server. Loki's `s3` is a URL.
+const ENDPOINTS: &[&str] = &["endpoint", "endpoint_suffix", "auth_url", "s3"];
+
 pub(super) fn find(settings: &Settings, program: Program) -> Option<Storage> {
     if !USERS.iter().any(|component| settings.runs(component)) {
         return None;
@@ -54,11 +59,25 @@ pub(super) fn find(settings: &Settings, program: Program) -> Option<Storage> {
             return None;
         }
         parts.extend(text("storage_prefix"));
+        let mut server = DefaultHasher::new();
+        for endpoint in ENDPOINTS.iter().filter_map(|key| text(&format!("{backend}.{key}"))) {
+            host_and_port(&endpoint).to_ascii_lowercase().hash(&mut server);
+        }
         Some(Storage {
             location: format!("{backend}:{}", parts.join("/")),
             is_directory: DIRECTORIES.contains(&backend),
+            server: server.finish(),
         })
     })
+}
+
+/// Removes the parts of an endpoint that may differ between the clients of one server.
+fn host_and_port(endpoint: &str) -> &str {
+    let rest = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
+    // A secret key may contain a slash, so the credentials are removed before the path.
+    let rest = rest.rsplit_once('@').map_or(rest, |(_, rest)| rest);
+    let authority = rest.split(['/', '?']).next().unwrap_or_default();
+    [":80", ":443"].into_iter().find_map(|port| authority.strip_suffix(port)).unwrap_or(authority)
 }
 
 /// Returns every key that [`find`] may read.
@@ -67,7 +86,7 @@ pub(super) fn keys() -> Vec<String> {
     for section in [BLOCKS, TRACES, CHUNKS, THANOS_CHUNKS] {
         keys.extend(["backend", "storage_prefix"].map(|key| format!("{section}.{key}")));
         for backend in backends() {
-            keys.extend(PARTS.iter().map(|part| format!("{section}.{backend}.{part}")));
+            keys.extend(PARTS.iter().chain(ENDPOINTS).map(|part| format!("{section}.{backend}.{part}")));
         }
     }
     keys

@@ -158,6 +158,56 @@ fn storage_is_read_only_for_the_roles_that_use_it() {
 }
 
 #[test]
+fn endpoints_differ_only_by_host_and_port_and_are_not_kept() {
+    let loki = recorded("loki/finished").replace("bucketnames: \"\"", "bucketnames: logs");
+    let storage = |url: &str| {
+        let config = RunningConfig::parse(&loki.replace("s3: \"\"", &format!("s3: {url}"))).unwrap();
+        assert!(!format!("{config:?}").contains("minio"));
+        config.process.storage.unwrap()
+    };
+    assert_eq!(storage("s3://key:se/cret@minio.prod:443/logs"), storage("https://MINIO.prod"));
+    assert_ne!(storage("minio.prod:9000"), storage("minio.staging:9000"));
+    assert_ne!(storage("minio.prod:9000"), storage("minio.prod:9001"));
+}
+
+/// Returns the configuration of a Tempo 2 that uses Kafka, with these further changes.
+fn tempo_with_kafka(target: &str, changes: &[[&str; 2]]) -> RunningConfig {
+    let mut body = recorded("tempo/distributor").replace("target: distributor", &format!("target: {target}"));
+    for [old, new] in [["\ningest:\n    enabled: false", "\ningest:\n    enabled: true"]].iter().chain(changes) {
+        assert!(body.contains(old), "{old}");
+        body = body.replace(old, new);
+    }
+    RunningConfig::parse(&body).unwrap()
+}
+
+#[test]
+fn tempo_2_may_run_live_stores_instead_of_ingesters_or_beside_them() {
+    let partitions = ["\nserver:", "\npartition_ring_live_store: true\nserver:"];
+    let writes = ["ingester_write_path_enabled: true", "ingester_write_path_enabled: false"];
+    let queries = ["\nquerier:", "\nquerier:\n    query_live_store: true"];
+    let all = [partitions, writes, queries];
+    for (target, changes, expected) in [
+        ("distributor", &all[..], &["live-store"][..]),
+        ("querier", &all, &["live-store"]),
+        ("compactor", &[], &[]),
+        ("distributor", &[partitions], &["ingester", "live-store"]),
+        ("distributor", &[writes], &["ingester"]),
+        ("querier", &[partitions], &["ingester"]),
+    ] {
+        let roles = tempo_with_kafka(target, changes).process.required_roles;
+        assert_eq!(roles[1..roles.len() - 1], *expected, "{target} with {changes:?}");
+    }
+
+    let distributor = tempo_with_kafka("distributor", &all);
+    assert!(keys(&distributor).contains(&"collectors/livestore-partitions"));
+    assert!(!keys(&distributor).contains(&"collectors/ingester-partitions"));
+    assert!(keys(&tempo_with_kafka("ingester", &all)).contains(&"collectors/ingester-partitions"));
+    let live_store = tempo_with_kafka("live-store", &all);
+    assert_eq!(keys(&live_store), ["collectors/live-store", "collectors/livestore-partitions"]);
+    assert_eq!(live_store.ring_of_client("ingester-ring"), Some("collectors/ring"));
+}
+
+#[test]
 fn required_roles_follow_from_the_program_and_its_rings() {
     let roles = |body: &str| RunningConfig::parse(body).unwrap().process.required_roles;
     assert_eq!(roles(&recorded("tempo/distributor")), ["distributor", "ingester", "querier"]);
