@@ -5,9 +5,8 @@
 
 use annulus_core::kv::StoreName;
 use annulus_core::migration::Gate;
-use annulus_core::migration::gate_table::RUNTIME;
+use annulus_core::migration::gate_table::{RUNTIME, STORES};
 
-const STORES: &str = "stores";
 const STORES_SEPARATOR: &str = " and ";
 const RUNTIME_PREFIX: &str = "loaded content ";
 
