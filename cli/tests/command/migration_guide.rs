@@ -29,16 +29,15 @@ fn blocks<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
     section.split("```yaml\n").skip(1).map(|block| block.split_once("```").unwrap().0).collect()
 }
 
-/// Returns the guide's configuration file and runtime file for a store.
-fn files(store: &str) -> (String, String) {
+/// Returns the guide's configuration file for a store.
+fn configuration(store: &str) -> String {
     let page = guide();
-    let [consul, etcd_kv, runtime] = blocks(&page, CONFIGURE)[..] else {
-        panic!("expected a configuration, a kv section for etcd and a runtime file")
+    let [consul, etcd_kv] = blocks(&page, CONFIGURE)[..] else {
+        panic!("expected a configuration and a kv section for etcd")
     };
     // `kv` is the last section of the configuration, and the guide tells etcd users to replace it.
     let (common, _) = consul.split_once("\nkv:\n").unwrap();
-    let config = if store == "etcd" { format!("{common}\n{etcd_kv}") } else { consul.to_owned() };
-    (config, runtime.to_owned())
+    if store == "etcd" { format!("{common}\n{etcd_kv}") } else { consul.to_owned() }
 }
 
 /// Writes a configuration to a temporary directory.
@@ -52,7 +51,7 @@ fn written(text: &str) -> (TempDir, String) {
 #[test]
 fn the_configuration_is_valid_and_has_what_a_guided_migration_needs() {
     for store in ["consul", "etcd"] {
-        let (_directory, path) = written(&files(store).0);
+        let (_directory, path) = written(&configuration(store));
         let check = ["config", "check", "--output", "json", "--config", &path];
         let output = clean_command(PROGRAM).args(check).output().unwrap();
         let said: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -70,14 +69,13 @@ fn the_configuration_is_valid_and_has_what_a_guided_migration_needs() {
 /// Starts a node with the guide's files and queries it. `place` is a `KEY=VALUE` setting that gives the store's
 /// address.
 fn starts(store: &str, place: &str) {
-    let (config, runtime) = files(store);
     let directory = TempDir::new().unwrap();
     let host = directory.path().to_str().unwrap();
-    let config = ["/etc/annulus", "/var/lib/annulus"].iter().fold(config, |config, folder| {
+    let config = ["/etc/annulus", "/var/lib/annulus"].iter().fold(configuration(store), |config, folder| {
         fs::create_dir_all(format!("{host}{folder}")).unwrap();
         config.replace(folder, &format!("{host}{folder}"))
     });
-    for (name, text) in [("annulus.yaml", &*config), ("runtime.yaml", &*runtime), ("admin.token", "an admin token")] {
+    for (name, text) in [("annulus.yaml", &*config), ("admin.token", "an admin token")] {
         fs::write(format!("{host}/etc/annulus/{name}"), text).unwrap();
     }
     let port = PortLease::new(1).release()[0];

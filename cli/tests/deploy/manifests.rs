@@ -291,9 +291,11 @@ fn migration_step_manifests_match_the_guide() {
 
         // Step 1 matches the guide exactly, except for the seed's name and the password, which is in the secret.
         let mut guided = json!({});
-        for section in ["kv", "memberlist", "runtime_config", "migration"] {
+        for section in ["kv", "memberlist", "migration"] {
             guided[section] = whole[section].clone();
         }
+        // The manifests always mount a runtime file.
+        guided["runtime_config"] = block(&guide, "Migrate with the runtime file")["runtime_config"].clone();
         guided["memberlist"]["join_members"] = json!(["dns+annulus-gossip:7946"]);
         if store == "etcd" {
             guided["kv"] = block(&guide, "Settings for etcd")["kv"].clone();
