@@ -174,6 +174,7 @@ pub mod env;
 mod histogram;
 #[cfg(feature = "http")]
 pub mod http;
+mod manual;
 pub mod node;
 #[cfg(feature = "_inspect")]
 #[doc(hidden)]
@@ -269,7 +270,6 @@ pub mod wire {
 /// [leases]: crate::sharding#leases
 /// [sharding-page]: crate::sharding
 /// [states-and-health]: crate#the-manual "docs/concepts.md"
-/// [testing]: crate#the-manual "docs/messages.md"
 /// [tutorial-page]: crate#the-manual "docs/tutorial.md"
 ///
 #[cfg(any(doc, doctest))]

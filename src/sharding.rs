@@ -14,6 +14,7 @@
 //! [route-requests]: crate::embedding#route-requests
 //! [time-limits-of-a-move]: crate#the-manual "docs/reference/sharding.md"
 //! [tutorial-page]: crate#the-manual "docs/tutorial.md"
+//! [warning-signs]: crate#the-manual "docs/reference/metrics.md"
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/sharding.md"))]
 

@@ -69,6 +69,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ),
             ("env", &["clock"]),
             ("histogram", &[]),
+            ("manual", &[]),
             ("task", &[]),
             ("text_file", &[]),
             // Plain data, which other modules convert to their own types.
@@ -95,6 +96,7 @@ const TOOLS: &[&str] = &[
     "cold",
     "escape",
     "hash",
+    "manual",
     "names",
     "plural",
     "prefetch",

@@ -11,6 +11,8 @@ pub(crate) mod no_seeds;
 pub(crate) mod notices;
 pub(crate) mod problem_code;
 pub(crate) mod problems;
+#[cfg(test)]
+mod reference;
 pub(crate) mod rejected_peers;
 pub(super) mod report_limiter;
 pub(super) mod user_panics;

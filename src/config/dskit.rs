@@ -113,30 +113,29 @@ fn describe(setting: &DskitSetting) -> String {
     }
 }
 
-/// Returns the text for an Annulus key in the "dskit" column of the configuration reference: the dskit key, if it
-/// differs, and the flag.
-pub(super) fn name_of(ours: &str) -> String {
+/// Returns dskit's names for an Annulus key: its keys, if they differ, and its flags.
+pub(super) fn names_of(ours: &str) -> Vec<String> {
     let own = ours.rsplit('.').next().unwrap_or_default();
-    let mut names = Vec::new();
+    let mut names = Vec::<String>::new();
     for Block { flag_prefix, settings, .. } in BLOCKS {
         for setting in settings
             .iter()
             .filter(|setting| matches!(setting.mapping, Mapping::Key(key) | Mapping::Part(key, _) if key == ours))
         {
             let key = setting.key.rsplit('.').next().unwrap_or_default();
-            if key != own && !names.contains(&format!("`{key}`")) {
-                names.push(format!("`{key}`"));
+            if key != own && !names.iter().any(|name| name == key) {
+                names.push(key.to_owned());
             }
-            let flag = format!("`-{flag_prefix}{}`", setting.flag);
+            let flag = format!("-{flag_prefix}{}", setting.flag);
             if !setting.flag.is_empty() && !names.contains(&flag) {
                 names.push(flag);
             }
         }
     }
-    if names.is_empty() { "–".to_owned() } else { names.join(", ") }
+    names
 }
 
-/// Returns the reference's table rows for dskit settings that have no direct equivalent.
+/// Returns the reference's list of the dskit settings that have no direct equivalent.
 pub(super) fn without_key() -> String {
     let mut out = String::new();
     for Block { name: block, settings, .. } in BLOCKS {
@@ -149,7 +148,7 @@ pub(super) fn without_key() -> String {
             } else {
                 format!("{block}.{}", setting.key)
             };
-            let _ = writeln!(out, "| `{name}` | {text} |");
+            let _ = writeln!(out, "- `{name}`: {text}.");
         }
     }
     out

@@ -6,6 +6,7 @@ use annulus_core::swim::SwimConfig;
 
 use super::runtime::primaries;
 use super::{ByteSize, Config, PartitionRingConfig, Profile, RingConfig, dskit, format_duration, schema};
+use crate::manual::{Entry, code_list};
 
 const HEAD: &str = "\
 # Configuration
@@ -41,8 +42,8 @@ values and their sources.
 - **Values are used as given.** Surrounding whitespace, quotes or brackets, invisible characters and trailing comments
   are not removed from a name, address or path. They cause a warning, as do a repeated key in JSON (the last one counts)
   and a YAML tag such as `!env` (it is ignored).
-- A default of *from profile* means that `memberlist.profile` supplies the value.
-- The **dskit** column gives the setting's flag in Mimir, Loki and Tempo, and its key there if the name differs.
+- A default of *from profile* means that `memberlist.profile` [supplies the value](#the-profiles).
+- **In dskit** gives the setting's flag in Mimir, Loki and Tempo, and its key there if the name differs.
   `annulus config convert` converts their files. Settings without a direct equivalent are listed
   [below](#settings-of-dskit-without-a-key).
 ";
@@ -77,11 +78,6 @@ section, which may appear once per file. It ignores other sections and documents
 documents). Later files override earlier ones, key by key. A file may be compressed with gzip, and may have 64 MiB after
 decompression.
 
-| key | type | if omitted | description |
-|---|---|---|---|
-| `multi_kv_config.mirror_enabled` | true or false | no change | Write to both stores. |
-| `multi_kv_config.primary` | one of {stores}, or a custom store | no change | Store that the node reads. |
-
 If a file is missing or cannot be parsed, or the section has an unknown key or store, the node keeps the last good
 configuration. It logs and counts the failure until the file is fixed. A misspelled section, or one of its keys outside
 the section, raises the problem `runtime_section_misnamed`.
@@ -90,8 +86,8 @@ the section, raises the problem `runtime_section_misnamed`.
 const WITHOUT_KEY: &str = "
 ## Settings of dskit without a key
 
-| dskit setting | in Annulus |
-|---|---|
+Each item names a setting of dskit, and then its replacement in Annulus or the reason why it has none.
+
 ";
 
 /// Returns the configuration reference as a Markdown page.
@@ -106,27 +102,42 @@ pub fn markdown() -> String {
         if first != section {
             section = first;
             let title = first.trim_end_matches("[]");
-            out.push_str(&format!("\n## {title}\n\n"));
+            out.push_str(&format!("\n## {title}\n"));
             if first.ends_with("[]") {
-                out.push_str("This section is a list. Each item has these keys.\n\n");
+                out.push_str("\nThis section is a list. Each item has these keys.\n");
             }
-            out.push_str("| key | type | default | dskit setting | description |\n|---|---|---|---|---|\n");
         }
         let (root, path) = items
             .iter()
             .find_map(|(list, item)| Some((item, key.path.strip_prefix(list)?.strip_prefix("[].")?)))
             .unwrap_or((&defaults, key.path.as_str()));
         let default = path.split('.').try_fold(root, |node, name| node.get(name));
-        let takes = key.kind.describe();
-        let default = format_default(default);
-        let theirs = dskit::name_of(&key.path);
-        out.push_str(&format!("| `{path}` | {takes} | {default} | {theirs} | {} |\n", key.meaning));
+        out.push_str(&setting(key, default).to_string());
     }
     profiles(&mut out);
-    out.push_str(&TAIL.replace("{stores}", &primaries(annulus_core::kv::StoreNames::default())));
+    out.push_str(TAIL);
+    out.extend(runtime_settings().iter().map(Entry::to_string));
     out.push_str(WITHOUT_KEY);
     out.push_str(&dskit::without_key());
     out
+}
+
+fn setting(key: &schema::KeySchema, default: Option<&serde_json::Value>) -> Entry {
+    Entry::new(key.path.as_str(), key.meaning)
+        .fact("Type", &key.kind.describe())
+        .fact("Default", &format_default(default))
+        .note("In dskit", &code_list(&dskit::names_of(&key.path)))
+}
+
+/// Returns the entries for the keys of the runtime file.
+fn runtime_settings() -> [Entry; 2] {
+    let stores = primaries(annulus_core::kv::StoreNames::default());
+    [
+        Entry::new("multi_kv_config.mirror_enabled", "Write to both stores.").fact("Type", "true or false"),
+        Entry::new("multi_kv_config.primary", "Store that the node reads.")
+            .fact("Type", &format!("one of {stores}, or a custom store")),
+    ]
+    .map(|entry| entry.fact("If omitted", "no change"))
 }
 
 /// Returns the name of each section that is a list, paired with a list item that has default values.
@@ -209,8 +220,8 @@ mod tests {
     fn every_profile_supplied_key_is_in_the_profiles_table() {
         let page = markdown();
         let (keys, profiles) = page.split_once("## The profiles").unwrap();
-        let supplied: Vec<&str> =
-            keys.lines().filter(|l| l.contains("*from profile* |")).map(|l| l.split('`').nth(1).unwrap()).collect();
+        let from_profile = keys.split("\n### `").filter(|entry| entry.contains("**Default:** *from profile*"));
+        let supplied: Vec<&str> = from_profile.map(|entry| entry.split('`').next().unwrap()).collect();
         assert_eq!(supplied.len(), 13);
         for key in supplied {
             assert!(profiles.contains(&format!("| `{key}` |")), "{key}");
@@ -218,13 +229,9 @@ mod tests {
     }
 
     #[test]
-    fn every_key_description_is_a_sentence_that_fits_a_table_cell() {
+    fn every_key_description_is_short_and_ends_with_a_full_stop() {
         for key in schema::KEYS.iter() {
-            assert!(
-                key.meaning.ends_with('.') && !key.meaning.contains('|') && key.meaning.len() < 200,
-                "{}",
-                key.path
-            );
+            assert!(key.meaning.ends_with('.') && key.meaning.len() < 200, "{}", key.path);
         }
     }
 }

@@ -1,9 +1,11 @@
 //! A node's metrics. Each metric is a table row that is evaluated against the published snapshots at scrape time.
 //!
 //! To add a metric, add a row to a file in [`table`]. [`view`] provides the data. Only durations are recorded as they
-//! happen, in a [`Histogram`](crate::histogram::Histogram). `docs/reference/metrics.md` is generated from these tables
-//! and from the list of dskit's metrics in `upstream.rs`.
+//! happen, in a [`Histogram`](crate::histogram::Histogram). `docs/reference/metrics.md` is generated from these tables,
+//! the list of dskit's metrics in `upstream.rs` and the warning signs in `advice.rs`.
 
+#[cfg(test)]
+mod advice;
 mod exposition;
 mod process;
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Workloads, monitors and assertions that several tests share.
 
 pub mod data_set;
+pub mod entries;
 pub mod json_map;
 pub mod log;
 pub mod notes;

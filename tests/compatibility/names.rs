@@ -4,20 +4,12 @@ use std::fs;
 use std::path::Path;
 
 use annulus::Config;
+use annulus_testkit::checks::entries::{Entry, entries, section};
 use annulus_testkit::checks::releases::{Facts, assert_compatible};
 use annulus_testkit::root;
 
 fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap()
-}
-
-fn quoted(text: &str) -> impl Iterator<Item = &str> {
-    text.split('`').skip(1).step_by(2)
-}
-
-/// Returns the cells of the Markdown table rows that begin with a name.
-fn rows(page: &str) -> impl Iterator<Item = Vec<&str>> {
-    page.lines().filter(|line| line.starts_with("| `")).map(|line| line.split('|').skip(1).map(str::trim).collect())
 }
 
 #[test]
@@ -36,12 +28,13 @@ fn released_configuration_keys_keep_their_defaults_and_choices() {
     fs::write(file.path(), format!("node: {{ id: n, address: '127.0.0.1:1' }}\n{lists}")).unwrap();
     let loaded = Config::loader().file(file.path()).load().unwrap();
     let mut facts: Facts = loaded.rows().iter().map(|row| format!("{} = {}", row.key, row.value)).collect();
-    // The reference is generated from the table that the loader uses, and its second column lists the choices.
+    // The reference is generated from the table that the loader uses, and each entry's type lists the choices.
     let reference = annulus::config::reference::markdown();
-    for cells in rows(&reference).filter(|cells| cells.len() > 4) {
-        let key = cells[0].trim_matches('`');
+    for entry in entries(&reference) {
+        // The baselines name the keys of a list's items without the list.
+        let key = entry.name.split_once("[].").map_or(entry.name, |(_, key)| key);
         facts.insert(format!("key {key}"));
-        let choices = cells[1].strip_prefix("one of ").into_iter().flat_map(|list| list.split(", "));
+        let choices = entry.fact("Type").unwrap().strip_prefix("one of ").into_iter().flat_map(|list| list.split(", "));
         facts.extend(choices.map(|choice| format!("key {key} accepts {choice}")));
     }
     assert_compatible("configuration", &facts);
@@ -51,13 +44,12 @@ fn released_configuration_keys_keep_their_defaults_and_choices() {
 fn released_metrics_keep_their_types_and_labels() {
     // A unit test keeps this page equal to the tables from which `/metrics` is served.
     let page = read("docs/reference/metrics.md");
-    let (_, all) = page.split_once("\n## All metrics\n").unwrap();
-    let fact = |cells: Vec<&str>| {
-        let mut labels: Vec<&str> = quoted(cells[2]).collect();
+    let fact = |entry: Entry<'_>| {
+        let mut labels: Vec<&str> = entry.names("Labels").collect();
         labels.sort_unstable();
-        format!("{}{{{}}} {}", cells[0].trim_matches('`'), labels.join(","), cells[1])
+        format!("{}{{{}}} {}", entry.name, labels.join(","), entry.fact("Type").unwrap())
     };
-    assert_compatible("metrics", &rows(all).map(fact).collect());
+    assert_compatible("metrics", &entries(section(&page, "All metrics")).map(fact).collect());
 }
 
 /// Returns the Rust source below a folder, without its tests.
@@ -78,8 +70,8 @@ fn source(path: &Path) -> String {
 fn released_problem_codes_are_in_the_source_and_the_manual() {
     let source = ["src", "core/src", "cli/src"].map(|folder| source(&root().join(folder))).concat();
     let page = read("docs/reference/problems.md");
-    let anchors = page.split("<a id=\"").skip(1).map(|rest| rest.split('"').next().unwrap());
-    let codes = anchors.filter(|code| source.contains(&format!("\"{code}\"")));
+    let documented = entries(section(&page, "Problems")).map(|entry| entry.name);
+    let codes = documented.filter(|code| source.contains(&format!("\"{code}\"")));
     assert_compatible("problems", &codes.map(str::to_owned).collect());
 }
 

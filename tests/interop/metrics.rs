@@ -9,6 +9,7 @@ use annulus::config::{Config, PartitionRingConfig, StoreKind};
 use annulus::kv::LwwMap;
 use annulus::testing::Cluster;
 use annulus::{JSON_PREFIX, Node, RangeChange};
+use annulus_testkit::checks::entries::{entries, section};
 use annulus_testkit::cluster::fleet::{self, MIRROR, RING, RING_KEY, RuntimeFile, WAIT_TIMEOUT, two_stores};
 use annulus_testkit::cluster::mixed_partitions::KEY;
 use annulus_testkit::peers::dskit::{DskitPeer, gossip_like_grafana};
@@ -26,22 +27,17 @@ type Shape = (String, BTreeSet<String>);
 /// The documented metrics, each with its shape and whether Annulus exports it.
 type Documented = BTreeMap<String, (Shape, bool)>;
 
-/// Parses the reference page's table of dskit metrics.
+/// Parses the reference page's entries for dskit's metrics.
 fn documented() -> Documented {
     let text = std::fs::read_to_string(annulus_testkit::root().join("docs/reference/metrics.md")).unwrap();
-    let (_, table) = text.split_once("## What dskit has").unwrap();
-    let (table, _) = table.split_once("\n## ").unwrap();
-    let row = |line: &str| {
-        let mut cells = line.strip_prefix("| `")?.split(" | ");
-        let name = cells.next()?.trim_end_matches('`').to_owned();
-        let kind = cells.next()?;
-        let labels = cells.next()?;
-        let here = cells.next()?;
-        let labels = labels.split(", ").map(|label| label.trim_matches(['`', ' ']).to_owned());
-        let labels = labels.filter(|label| !label.is_empty()).collect();
-        Some((name, ((kind.to_owned(), labels), here.starts_with("yes"))))
-    };
-    table.lines().filter_map(row).collect()
+    let exported: BTreeSet<_> = entries(section(&text, "All metrics")).map(|entry| entry.name).collect();
+    let mut documented = Documented::new();
+    for entry in entries(&text).filter(|entry| entry.fact("dskit package").is_some()) {
+        let kind = entry.fact("Type").unwrap().to_owned();
+        let labels = entry.names("Labels").map(str::to_owned).collect();
+        documented.insert(entry.name.to_owned(), ((kind, labels), exported.contains(entry.name)));
+    }
+    documented
 }
 
 /// Parses the shapes of the sampled metrics from a page in Prometheus text format.
@@ -128,7 +124,7 @@ async fn node(peer: &DskitPeer, runtime: &RuntimeFile) -> Node {
 async fn every_dskit_metric_is_documented_and_shared_metrics_match_in_type_and_labels() {
     let documented = documented();
     let runtime = RuntimeFile::new(MIRROR);
-    assert!(documented.len() > 60, "only {} rows were found", documented.len());
+    assert!(documented.len() > 60, "only {} entries were found", documented.len());
     let Some(peer) = dskit(&runtime).await else { return };
 
     // Every metric that dskit can register.

@@ -99,13 +99,3 @@ pub(crate) const SHARD_TOO_HOT: NoticeKind = NoticeKind {
         [placement](sharding.md#placing-shards-by-load) can even out the load.",
     remedy: "Split the shard's busiest key into several keys. If the load comes from many keys, use more shards.",
 };
-
-#[cfg(test)]
-#[test]
-fn the_manual_lists_every_notice() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/problems.md");
-    let page = std::fs::read_to_string(path).expect("the manual is in the repository");
-    let row = |kind: &NoticeKind| format!("| `{}` | {} | {} |\n", kind.code, kind.explanation, kind.remedy);
-    let rows = ALL.iter().map(row).collect::<String>().replace("](", "](../");
-    assert!(page.contains(&format!("|---|\n{rows}\n")), "the notices in {path} must be:\n{rows}");
-}

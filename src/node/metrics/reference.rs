@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prometheus_client::metrics::MetricType;
 
+use super::advice::{REJECTIONS, Rejection, WARNING_SIGNS};
 use super::upstream::{DSKIT, MEMBERLIST, Support, Upstream};
 use super::{Metric, process, table};
+use crate::manual::{Entry, code_list, page};
 
 const HEAD: &str = "\
 # Metrics
@@ -18,8 +20,9 @@ const HEAD: &str = "\
 
 This page lists the metrics that a node serves at `/metrics`. [Runbooks](../runbooks.md) covers the alerts.
 
-Mimir, Loki and Tempo share a library, dskit. Metrics that also exist in dskit have its names, labels and units. Each of
-these databases adds its own prefix. To use their dashboards, set `http.metrics_prefix` to the same prefix:
+Mimir, Loki and Tempo share a library, dskit. Metrics that also exist in dskit have its names, labels and units, and
+their entries name the dskit package that registers them. Each of these databases adds its own prefix. To use their
+dashboards, set `http.metrics_prefix` to the same prefix:
 
 | dashboards for | `http.metrics_prefix` | prefixed metrics |
 |---|---|---|
@@ -27,7 +30,8 @@ these databases adds its own prefix. To use their dashboards, set `http.metrics_
 | Loki, Tempo | `loki_`, `tempo_` | all dskit metrics except `memberlist_propagation_…` |
 
 `annulus_…` and `process_…` metrics never get this prefix. `Node::encode_metrics` and `Node::collector` omit `process_…`
-by default, because an application's own page usually has them.
+by default, because an application's own page usually has them. `annulus_watch_age_seconds` is absent for gossip, and
+for a store that the node does not watch, such as the old store after a flip.
 
 The `kv_name` label identifies the source of a store request:
 
@@ -39,13 +43,27 @@ The `kv_name` label identifies the source of a store request:
 | `multi` | requests from all sources to either store of a migration |
 ";
 
+const WARNING_SIGNS_HEAD: &str = "
+## Warning signs
+
+`annulus_problems > 0` covers every fault that a node detects itself. The entries of these metrics describe further
+signs of trouble:
+
+";
+
+const REJECTIONS_HEAD: &str = "
+## Rejected traffic
+
+A node logs rejected traffic at most once a minute, and counts it with a `reason` label. To log the addresses of
+rejected connections, use `--log annulus::actors=debug`. The entries of these metrics give the cause for each reason:
+
+";
+
 const MEMBERLIST_HEAD: &str = "
 ## memberlist's own metrics
 
 dskit exports these only in programs built with the Go tag `hashicorpmetrics`. Annulus has equivalents for most:
 
-| metric | Annulus equivalent |
-|---|---|
 ";
 
 /// Returns a metric's exported name and type. Counters without `_total` are declared as `Unknown`.
@@ -70,34 +88,69 @@ fn all() -> impl Iterator<Item = &'static Metric> {
     table::all().chain(process::METRICS)
 }
 
-fn labels(labels: &[&str]) -> String {
-    labels.iter().map(|label| format!("`{label}`")).collect::<Vec<_>>().join(", ")
+fn link(name: &str) -> String {
+    format!("[`{name}`](#{name})")
 }
 
-fn page() -> String {
-    let mut page = HEAD.to_owned();
-    page += "\n## What dskit has\n\n| metric | type | labels | in Annulus |\n|---|---|---|---|\n";
+/// Returns a list of links to metrics, in alphabetical order and without repetitions.
+fn index(names: impl Iterator<Item = &'static str>) -> String {
+    BTreeSet::from_iter(names).into_iter().map(|name| format!("- {}\n", link(name))).collect()
+}
+
+/// Returns the entry of a metric that a node exports.
+fn exported(metric: &Metric) -> Entry {
+    let (name, kind) = shown(metric);
+    let mut entry = Entry::new(name.as_str(), format!("{}.", metric.help))
+        .fact("Type", kind)
+        .fact("Labels", &code_list(metric.labels));
     for (package, rows) in DSKIT {
-        page += &format!("| *{package}* | | | |\n");
-        for Upstream { name, kind, labels: of, here } in *rows {
-            let here = match here {
-                Support::Same => "yes".to_owned(),
-                Support::Differs(remark) => format!("yes: {remark}"),
-                Support::Unsupported(reason) => format!("no: {reason}"),
-            };
-            page += &format!("| `{name}` | {} | {} | {here} |\n", word(*kind), labels(of));
+        let Some(upstream) = rows.iter().find(|upstream| upstream.name == name) else { continue };
+        entry = entry.fact("dskit package", package);
+        if let Support::Differs(remark) = upstream.here {
+            entry = entry.note("In Annulus", &format!("{remark}."));
         }
     }
-    page += MEMBERLIST_HEAD;
+    for sign in WARNING_SIGNS.iter().filter(|sign| sign.metric == name) {
+        entry = entry.note("Warning sign", sign.text);
+    }
+    for Rejection { reasons, cause, .. } in REJECTIONS.iter().filter(|rejection| rejection.metric == name) {
+        entry = entry.note(&code_list(reasons), cause);
+    }
+    entry
+}
+
+/// Returns the entry of a dskit metric, if Annulus does not export it.
+fn unsupported(package: &str, upstream: &Upstream) -> Option<Entry> {
+    let Support::Unsupported(reason) = upstream.here else { return None };
+    let entry = Entry::new(upstream.name, format!("{reason}."))
+        .fact("Type", word(upstream.kind))
+        .fact("Labels", &code_list(upstream.labels))
+        .fact("dskit package", package);
+    Some(entry)
+}
+
+fn text() -> String {
+    let mut text = HEAD.to_owned();
+    text += WARNING_SIGNS_HEAD;
+    text += &index(WARNING_SIGNS.iter().map(|sign| sign.metric));
+    text += REJECTIONS_HEAD;
+    text += &index(REJECTIONS.iter().map(|rejection| rejection.metric));
+
+    text += "\n## All metrics\n";
+    let by_name: BTreeMap<_, _> = all().map(|metric| (metric.name, exported(metric))).collect();
+    text.extend(by_name.values().map(Entry::to_string));
+
+    text += "\n## Metrics that only dskit has\n";
+    for (package, rows) in DSKIT {
+        text.extend(rows.iter().filter_map(|upstream| unsupported(package, upstream)).map(|entry| entry.to_string()));
+    }
+
+    text += MEMBERLIST_HEAD;
     for (name, here) in MEMBERLIST {
-        page += &format!("| `{name}` | {} |\n", if here.is_empty() { "no".to_owned() } else { format!("`{here}`") });
+        let equivalent = if here.is_empty() { "no equivalent".to_owned() } else { link(here) };
+        text += &format!("- `{name}`: {equivalent}\n");
     }
-    page += "\n## All metrics\n\n| metric | type | labels | meaning |\n|---|---|---|---|\n";
-    for metric in all() {
-        let (name, kind) = shown(metric);
-        page += &format!("| `{name}` | {kind} | {} | {} |\n", labels(metric.labels), metric.help);
-    }
-    page
+    text
 }
 
 #[test]
@@ -131,11 +184,15 @@ fn dskit_compatible_metrics_have_the_same_type_and_labels() {
 }
 
 #[test]
-fn the_reference_of_metrics_matches_the_tables() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/metrics.md");
-    let page = page();
-    if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
-        std::fs::write(path, &page).unwrap();
+fn all_advice_is_for_an_exported_metric() {
+    let names: BTreeSet<_> = all().map(|metric| shown(metric).0).collect();
+    let with_signs = WARNING_SIGNS.iter().map(|sign| sign.metric);
+    for name in with_signs.chain(REJECTIONS.iter().map(|rejection| rejection.metric)) {
+        assert!(names.contains(name), "there is no metric {name}");
     }
-    assert_eq!(std::fs::read_to_string(path).unwrap_or_default(), page, "see the head of {}", file!());
+}
+
+#[test]
+fn the_reference_of_metrics_matches_the_tables() {
+    page::assert_current("metrics.md", &text());
 }

@@ -12,7 +12,7 @@ use crate::wording::percent;
 ///
 /// [`name`](Self::name) returns the identifier used in logs, the API and the documentation. `Display` gives a message
 /// for people.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, strum::EnumCount)]
 pub enum MigrationEvent {
     /// Writes now go to both stores.
     MirrorEnabled,

@@ -1,6 +1,9 @@
 //! Logs one structured line per migration step, under the target `annulus::migration`. Long-running steps (backfill,
 //! flip) are spans.
 
+#[cfg(test)]
+mod reference;
+
 use annulus_core::migration::MigrationEvent;
 use tracing::Span;
 
