@@ -45,6 +45,9 @@
 //! To test values on disk, set `memberlist.durable` and give each node a temporary `node.data_dir`. `Cluster::kill`
 //! loses the changes that were not synced, and `Cluster::leave` saves them. To simulate an old, empty or damaged disk,
 //! replace the file while its node is stopped.
+//!
+// The example needs crates that the library does not depend on, so `tests/manual.rs` compiles it.
+#![cfg_attr(not(doctest), doc = include_str!("testing/actix_web.md"))]
 
 mod conformance;
 mod host;

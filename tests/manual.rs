@@ -7,3 +7,7 @@ struct Readme;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/messages.md")]
 struct Messages;
+
+#[cfg(doctest)]
+#[doc = include_str!("../src/testing/actix_web.md")]
+struct TestingActixWeb;

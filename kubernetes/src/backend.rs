@@ -15,6 +15,35 @@ use crate::{ConnectError, object, permissions, proxy};
 const MAX_SHARDS: u32 = 4096;
 
 /// A linearizable [`Backend`] on the Lease objects of one namespace. Clone it for each table.
+///
+/// # Connect through a proxy
+///
+/// With a kubeconfig, the backend selects a proxy as `kubectl` does. With a pod's service account, it uses none.
+///
+/// 1. The cluster's `proxy-url` always applies.
+/// 2. Otherwise `HTTPS_PROXY` applies to an `https` server, unless the server is on loopback or is listed in
+///    `NO_PROXY`.
+///
+/// The proxy's scheme can be `http`, `https` or `socks5`. The first two accept `user:password@` in the URL. While a
+/// proxy is set, an empty or malformed entry in `NO_PROXY` is an error. A proxy that is down or rejects the password
+/// counts as an unavailable API server.
+///
+/// # Stored objects
+///
+/// `kubectl get leases -l annulus/lease` lists each table and each node's session in it. The annotation `annulus/key`
+/// has the key, and `annulus/value` the value in base64. The `spec` is unused.
+///
+/// - Do not edit, label or delete these objects. A changed session can restart that node's shards, and the table holds
+///   the epochs.
+/// - Fleets in one namespace need different values of `kv.root`.
+/// - Keep rings in gossip. Their heartbeats would load the API server.
+///
+/// # Build settings
+///
+/// - `k8s-openapi` accepts only one Kubernetes version in a program, and this crate's default feature selects
+///   `earliest`. To select your own, depend on this crate with `default-features = false`.
+/// - kube-rs uses rustls with `ring`. If another dependency enables `aws-lc-rs`, call rustls's
+///   `CryptoProvider::install_default` before `connect`. Otherwise rustls panics.
 #[derive(Clone)]
 pub struct KubernetesBackend(Connection);
 

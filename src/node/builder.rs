@@ -118,8 +118,30 @@ impl NodeBuilder {
 
     /// Sets memberlist's delegate (application protocol) versions as `[minimum, maximum, current]`.
     ///
-    /// Members with incompatible versions reject each other. The default is `[0, 0, 0]`, as in memberlist. Joining Serf
-    /// agents requires `[2, 5, 5]`, and the other settings that `docs/interop.md` lists.
+    /// Members with incompatible versions reject each other. The default is `[0, 0, 0]`, as in memberlist.
+    ///
+    /// # Running with Serf
+    ///
+    /// Serf is the membership layer of Consul and Nomad. To join a Serf cluster, your program must do the following:
+    ///
+    /// 1. Pass `[2, 5, 5]`, the lowest, highest and current version of Serf's protocol, to this method, or set
+    ///    `SwimConfig::delegate_versions`. Otherwise the two sides reject each other. Configuration files have no such
+    ///    setting, so `annulus agent` cannot join.
+    /// 2. Give the node the same encryption keys as the Serf agents, and no cluster label.
+    /// 3. To show tags in `serf members`, set the node's gossip metadata to the byte 0xff, followed by a msgpack map of
+    ///    strings.
+    /// 4. Before the node leaves, send every agent Serf's *leave intent*, with a Lamport time higher than any that the
+    ///    agents have used. Otherwise they show the node as `failed`, and try to reconnect to it for a day.
+    /// 5. Ignore the data that the Serf agents send for their own purposes: application-level (user) messages whose
+    ///    first byte is 0 to 9, push/pull state whose first byte is 2, and the network coordinates in their responses
+    ///    to pings.
+    ///
+    /// For example code, see the functions `tags`, `leave_intent` and `highest_clock` in `testkit/src/peers/serf.rs`.
+    ///
+    /// Annulus nodes do not respond to `serf keys`, Serf's command for rotating encryption keys. The command still
+    /// changes the keys of the Serf agents, but reports that a node did not respond. Rotate the key on the Annulus
+    /// nodes separately, as `docs/security.md` in the repository describes: install the new key before
+    /// `serf keys -install`, switch to it after `serf keys -use`, and remove the old key after `serf keys -remove`.
     pub fn delegate_versions(mut self, versions: [u8; 3]) -> Self {
         self.delegate_versions = versions;
         self

@@ -50,13 +50,23 @@ use crate::task::watch;
 ///   successful key lookups do not allocate, for results of up to 8 instances.
 /// - A tenant's shard also allocates when it is computed, on its first key lookup, and when it becomes busy enough to
 ///   be indexed.
-/// - Shards are cached without a lock up to 128 MiB, and never more than 8,192 of them. With 15 members each, that is
-///   about 3,000 shards in a ring of 1,000 instances with 128 tokens each, or 1,000 shards with 512 tokens. Further
-///   shards, and all shards with a lookback, are cached behind a lock.
 /// - A result keeps its snapshot in memory. An idle thread does not.
 /// - A subscriber that enables the `debug` level for any target slows lookups down.
 /// - For the tightest loops, use a [view](Self::view). For many keys in a large ring, use `replicas_of_each` on a
 ///   snapshot.
+///
+/// # Cache of shuffle shards
+///
+/// Each ring limits the memory of its cached shuffle shards. The counts below are approximate, for shards of 15 members
+/// in a ring of 1,000 instances. Any ring change other than a heartbeat empties the cache.
+///
+/// - **Shards found without a lock: 128 MiB**, and never more than 8,192 of them. That is 3,000 shards with 128 tokens
+///   per instance, or 1,000 with 512. Further shards, and all shards with a lookback, are cached behind one lock.
+/// - **Indexes: 64 MiB.** That is 1,500 shards with 128 tokens per instance, or 540 with 512. Lookups in further shards
+///   walk the shard's tokens.
+/// - **Sorted tokens: 256 MiB**, for the shards that have had a key lookup. That is 6,000 shards with 128 tokens per
+///   instance, or 2,000 with 512. Beyond that, the shards behind the lock are evicted unless they were used recently.
+///   The next key lookup in an evicted shard sorts its tokens again, and is much slower than in dskit.
 #[derive(Clone)]
 pub struct RingHandle {
     name: Arc<str>,

@@ -56,6 +56,15 @@ impl OwnedShard {
     }
 
     /// Returns the shard's table, through which the shard can reach other keys.
+    ///
+    /// # Calls between shards
+    ///
+    /// A handler can ask or tell any shard through this router, and with `ResponseActFuture` also its own. A shard that
+    /// is about to move still accepts the calls that its handlers in progress may be waiting for. Make such calls in
+    /// the future that the handler returns. Calls from a spawned task wait for the move.
+    ///
+    /// An ask waits until its deadline if it leads back to a shard which awaits it in an `AtomicResponse` or in a
+    /// task's handler. `docs/reference/sharding.md` in the repository covers calls during a stop.
     #[must_use]
     pub fn router(&self) -> &ShardRouter {
         &self.0.router

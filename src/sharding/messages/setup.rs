@@ -49,13 +49,32 @@ impl ShardingBuilder {
         self
     }
 
-    /// Continues traces across nodes. Within a node, a handler's span is linked to its caller's without this.
+    /// Continues traces across nodes. Within a node, the caller's span is always the parent of the handler's span.
     ///
     /// `write` encodes the context of the caller's span, in at most 1,024 bytes. A larger or empty context is not sent.
     /// On the owner, `read` gets the handler's new span and those bytes, and sets the span's parent. It must not block
-    /// or use the table. `examples/traces` does this with OpenTelemetry.
+    /// or use the table. `examples/traces` does this with OpenTelemetry; run it with `cargo run -p traces`.
     ///
     /// Requires the feature `messages`.
+    ///
+    /// # The span of a message
+    ///
+    /// Each handler runs in a `tracing` span named `shard_message`. The span begins when the owner queues the message.
+    /// It covers the handler's future too, unless that is inside actix's `Response` or `ActorResponse`. Its level is
+    /// `INFO` and its target is `annulus::message`, so a filter can turn it off.
+    ///
+    /// | Field | Value |
+    /// |---|---|
+    /// | `table`, `shard` | The table's name and the shard's number |
+    /// | `message_name` | The message's `NAME` |
+    /// | `name` | The same. Deprecated, because the JSON formatter uses this key for the span's name |
+    /// | `otel.name` | `TABLE/NAME`, which becomes the span's name in OpenTelemetry |
+    /// | `otel.kind` | `server` for an `ask`, and `consumer` for a `tell` |
+    ///
+    /// Handlers that send further messages form a chain of spans, which stay open until the last one closes. Once a
+    /// chain on one node has 64 spans, including your own, the next message starts a new trace, linked to its caller
+    /// with `follows_from`. This limit needs a subscriber that is built on the registry of `tracing-subscriber` 0.3, as
+    /// `fmt()` is.
     pub fn trace_context(
         mut self,
         write: impl Fn(&Span) -> Vec<u8> + Send + Sync + 'static,
@@ -183,6 +202,50 @@ type Start<T> = dyn FnOnce(ShardingBuilder) -> BoxFuture<'static, Result<Shardin
 /// A builder for a table of tasks that receive messages, returned by [`ShardingBuilder::tasks`].
 ///
 /// Requires the feature `messages`.
+///
+/// # Examples
+///
+/// A handler gets the shard's handle, and runs for one message at a time. Here the message `Count` has a word, the
+/// handle is a map, and the task only waits until the shard stops:
+///
+/// ```
+/// use std::collections::HashMap;
+/// use std::convert::Infallible;
+/// use std::sync::Arc;
+///
+/// use annulus::RingHandle;
+/// use annulus::sharding::{OwnedShard, Sharding, ShardingError};
+/// use tokio::sync::Mutex;
+/// #
+/// # #[derive(serde::Serialize, serde::Deserialize)]
+/// # struct Count(String);
+/// # impl actix::Message for Count {
+/// #     type Result = u64;
+/// # }
+/// # impl annulus::sharding::ShardMessage for Count {
+/// #     const NAME: &'static str = "count";
+/// # }
+///
+/// type Counts = Arc<Mutex<HashMap<String, u64>>>;
+///
+/// async fn load(shard: OwnedShard) -> Result<(Counts, impl Future<Output = ()>), Infallible> {
+///     let task = async move {
+///         shard.stopping().await;
+///     };
+///     Ok((Counts::default(), task))
+/// }
+///
+/// async fn count(counts: Counts, Count(word): Count) -> u64 {
+///     let mut counts = counts.lock().await;
+///     let count = counts.entry(word).or_default();
+///     *count += 1;
+///     *count
+/// }
+///
+/// async fn start(ring: &RingHandle) -> Result<Sharding<Counts>, ShardingError> {
+///     Sharding::builder(ring, "words", 64).tasks(load).handle(count).start().await
+/// }
+/// ```
 #[must_use]
 pub struct TasksBuilder<T> {
     table: ShardingBuilder,

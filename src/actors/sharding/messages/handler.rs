@@ -23,6 +23,19 @@ use super::portable::{ENCODING_ADVICE, LocalCheck};
 use super::{Fault, Kind};
 
 /// A message that can be sent to the owner of a key on any node. The message and its result travel as CBOR.
+///
+/// # Types that cannot travel
+///
+/// An ask to a local owner is not encoded, so these values fail only when the owner is another node:
+///
+/// | Value in a message or reply | Remedy |
+/// |---|---|
+/// | More than 1 MiB of encoded data | Split it into several messages |
+/// | A `u128` or `i128` that needs more than 64 bits | Send it as a string |
+/// | Any 128-bit integer, or a type with a binary form such as `IpAddr`, under `#[serde(tag)]`, `untagged` or `flatten` | Remove the attribute, or send the field as a string |
+///
+/// A debug build encodes and decodes the first 1,000 local messages and replies of each handler. If one fails, the call
+/// proceeds, and the node logs and reports the problem `shard_message_local_only`.
 pub trait ShardMessage:
     Message<Result: Serialize + DeserializeOwned + Send> + Serialize + DeserializeOwned + Send + 'static
 {
