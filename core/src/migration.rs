@@ -6,7 +6,8 @@
 //! one therefore converges.
 //!
 //! A node remembers the rings and shard claims that it has seen ([`values::is_membership`]). It keeps no copy of
-//! application values.
+//! application values. `migration/README.md` has the rules for deletes, for removals without a tombstone and for bulk
+//! reads.
 //!
 //! This module holds the logic and performs no I/O. An actor feeds it [`Input`]s and executes its [`Output`]s:
 //!

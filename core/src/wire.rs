@@ -3,7 +3,7 @@
 //! [`decode_packet`] decodes a packet into [`message::Message`]s, and a [`StreamDecoder`] decodes a stream into a
 //! [`message::StreamMessage`]. [`encode_message`] and [`encode_packets`] encode packets, and [`encode_request`] and
 //! [`encode_reply`] encode streams. Their output matches that of the current Go memberlist. No other module depends on
-//! the details of the format.
+//! the details of the format. `wire/README.md` lists the messages that Annulus handles differently, with the reasons.
 //!
 //! Network input is untrusted. Every decoder has explicit limits, shares one budget across all layers, and allocates
 //! only in proportion to the bytes received. Invalid input returns a [`WireError`] and never causes a panic.
