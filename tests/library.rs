@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod book;
 mod compatibility;
 mod config;
 mod http;

@@ -8,7 +8,7 @@
 // Says on standard output what it wants done ("flip"), and what is wrong, a line each. Exits 1 when something is.
 "use strict";
 const { readFileSync } = require("node:fs");
-const { chromium } = require("playwright-core");
+const launch = require("./launch.cjs");
 const axe = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
 
 const given = JSON.parse(process.argv[2]);
@@ -144,10 +144,7 @@ async function incident(browser) {
 }
 
 async function main() {
-  const browser = await chromium.launch({
-    executablePath: given.browser,
-    args: ["--disable-quic", "--disable-background-networking", "--disable-component-update"],
-  });
+  const browser = await launch(given.browser);
   if (given.incident) return incident(browser).finally(() => browser.close());
   const [first] = given.nodes;
   const pages = ["/", "/ring", `/ring/${given.ring}`, `/ring/${given.ring}?key=tenant-7`, `/ring/${given.ring}?forget=${given.dead}`, "/memberlist", "/store",

@@ -39,17 +39,10 @@ async fn join(node: &Node, ring: Desc) {
 /// Runs the browser script, and calls `act` when the script prints `request`. Any other output fails the test.
 async fn run_script(browser: &Browser, mut given: serde_json::Value, request: &str, act: impl AsyncFn()) {
     let pictures = std::env::var_os("ANNULUS_WRITE_DOCS").map(|_| annulus_testkit::root().join("docs/pages"));
-    given["browser"] = json!(browser.program);
     given["ring"] = json!(RING);
     given["pictures"] = json!(pictures);
-    let mut script = Command::new("node")
-        .arg(annulus_testkit::root().join("interop/browser/look.cjs"))
-        .arg(given.to_string())
-        .env("NODE_PATH", browser.packages.join("node_modules"))
-        .stdout(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
+    let mut script =
+        Command::from(browser.script("look.cjs", given)).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     let mut lines = BufReader::new(script.stdout.take().unwrap()).lines();
     let mut faults = Vec::new();
     let exit = tokio::time::timeout(Duration::from_secs(180), async {

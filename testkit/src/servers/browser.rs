@@ -7,8 +7,8 @@ use std::process::Command;
 /// Where the browser is, and the folder with the packages that drive it.
 #[derive(Debug)]
 pub struct Browser {
-    pub program: PathBuf,
-    pub packages: PathBuf,
+    program: PathBuf,
+    packages: PathBuf,
 }
 
 /// The npm packages for browser automation and accessibility checks. They are installed on demand.
@@ -26,6 +26,17 @@ impl Browser {
             crate::skip_or_fail(&format!("no browser: {reason}"));
         }
         found.ok()
+    }
+
+    /// Returns the command that runs a script in `interop/browser`. Its argument is `given`, with the browser's path
+    /// added as the field `browser`.
+    pub fn script(&self, name: &str, mut given: serde_json::Value) -> Command {
+        given["browser"] = serde_json::json!(self.program);
+        let mut command = Command::new("node");
+        command.arg(crate::root().join("interop/browser").join(name));
+        command.arg(given.to_string());
+        command.env("NODE_PATH", self.packages.join("node_modules"));
+        command
     }
 
     fn get() -> Result<Self, String> {
