@@ -45,6 +45,26 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     escaped.into()
 }
 
+/// Escapes the [hidden](is_hidden) characters that serialised JSON may still contain, without changing its meaning.
+/// Line feeds are kept, because they occur only between tokens.
+#[must_use]
+pub fn printable_json(json: &str) -> Cow<'_, str> {
+    let needs_escape = |character: char| character != '\n' && is_hidden(character);
+    // Long lines of Base64 are checked faster as bytes. JSON itself escapes the other ASCII control characters.
+    if (json.is_ascii() && !json.contains('\u{7f}')) || !json.contains(needs_escape) {
+        return json.into();
+    }
+    let mut escaped = String::with_capacity(json.len());
+    for character in json.chars() {
+        if needs_escape(character) {
+            escaped.extend(character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped.into()
+}
+
 /// Quotes text as one word for a POSIX shell. The result has no hidden characters.
 #[must_use]
 pub fn shell_word(text: &str) -> Cow<'_, str> {
@@ -99,6 +119,12 @@ mod tests {
         for text in ["bob's \"box\"", r"CORP\web1", "नोड-1", "e\u{301}"] {
             assert_eq!(printable(text), text);
         }
+    }
+
+    #[test]
+    fn hidden_characters_in_json_become_escapes() {
+        assert_eq!(printable_json("[\n\"\u{7f}\"]"), "[\n\"\\u007f\"]");
+        assert_eq!(printable_json("\"ü\u{9b}\u{e0001}\""), r#""ü\u009b\udb40\udc01""#);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::pair::MAX_VALUE_LEN;
+use crate::escape::printable_json;
 
 const FORMAT: &str = "annulus-values";
 const VERSION: u64 = 1;
@@ -112,7 +113,9 @@ impl Encoder {
 
     fn line(&mut self, line: &Line) -> String {
         // Strings and integers always serialise.
-        let text = serde_json::to_string(line).unwrap_or_default() + "\n";
+        let json = serde_json::to_string(line).unwrap_or_default();
+        // The checksum covers the escapes, so they cannot be added later for a terminal.
+        let text = [&*printable_json(&json), "\n"].concat();
         self.hash.update(&text);
         text
     }
