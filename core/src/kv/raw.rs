@@ -45,7 +45,7 @@ impl RawValue {
     /// Returns `None` if `value` holds anything but a raw value.
     #[must_use]
     pub fn of(value: &Value) -> Option<Self> {
-        let map = value.downcast_ref::<LwwMap<Json>>().filter(|map| map.len() == 1)?;
+        let map = value.downcast_ref::<LwwMap<Json>>().filter(|map| map.stamp(ENTRY).is_some() && map.len() == 1)?;
         // `LwwMap::get` would keep the decoded entry in the store's memory.
         let stored: StoredMap = serde_json::from_slice(&serde_json::to_vec(map).ok()?).ok()?;
         let Fields { text, base64, flags } = stored.raw.value;

@@ -1,8 +1,8 @@
 //! Handlers that read and write store values as JSON.
 
+mod application;
 mod raw;
 
-use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,6 @@ use annulus_core::kv::types::lww_map::{JsonEdit, LWW_MAP_CODEC};
 use annulus_core::kv::{
     CasAction, CasOutcome, Codec, Codecs, Entry, KeyChange, LwwMap, Store, StoreError, Value, Watch,
 };
-use annulus_core::sharding::BOARD_CODEC;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
@@ -59,35 +58,17 @@ impl StoreChange {
 }
 
 pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&["prefix", "watch", "application"])?;
+    call.allow_only(&["prefix", "watch", "application", "raw"])?;
     let prefix = call.parameter("prefix").unwrap_or_default();
     let store = call.node().store();
     let keys = match (call.flag("watch")?, call.flag("application")?) {
         (true, true) => return Err(ApiError::bad_request("watch and application cannot be combined")),
         (true, false) => return watch(&call, store.watch_prefix(prefix)),
-        (false, true) => application_keys(call.node(), prefix).await?,
+        (false, _) if call.flag("raw")? => return Err(ApiError::bad_request("raw needs a key, or watch=true")),
+        (false, true) => application::keys(call.node(), prefix).await?,
         (false, false) => store.list(prefix).await?,
     };
     Ok(json(&StoreKeys { keys }))
-}
-
-/// Returns the keys under `prefix` that a migration copies, except those of rings and shard tables.
-async fn application_keys(node: &Node, prefix: &str) -> Result<Vec<String>, StoreError> {
-    let config = node.config();
-    let codecs = node.codecs();
-    let store = node.store();
-    let rings = config.rings.iter().map(|ring| &ring.key).chain(config.partition_rings.iter().map(|ring| &ring.key));
-    let rings: BTreeSet<String> = rings.map(|key| config.kv.full_key(key)).collect();
-    let mut keys = BTreeSet::new();
-    for registered in codecs.prefixes().iter().filter(|registered| !rings.contains(*registered)) {
-        keys.extend(store.list(registered).await?);
-    }
-    keys.retain(|key| {
-        key.starts_with(prefix)
-            && !rings.contains(key)
-            && codecs.for_key(key).is_some_and(|codec| codec.id() != BOARD_CODEC)
-    });
-    Ok(keys.into_iter().collect())
 }
 
 pub(crate) async fn get(call: Call) -> Result<Response, ApiError> {
@@ -138,11 +119,14 @@ fn show(codecs: &Codecs, change: &KeyChange) -> StoreChange {
 
 pub(crate) async fn delete(call: Call) -> Result<Response, ApiError> {
     // No store supports conditional deletes, so reject `version` instead of ignoring it.
-    call.allow_only(&["disks", "within_ms"])?;
+    call.allow_only(&["disks", "within_ms", "application"])?;
     let key = call.name("key");
     let disks = disks(&call)?;
     let within = within(&call)?;
     codec(call.node(), key)?;
+    if call.flag("application")? && !application::has_key(call.node(), key) {
+        return Err(ApiError::conflict(format!("key {key:?} holds a ring or a record of Annulus, and was kept")));
+    }
 
     call.node().store().delete(key).await?;
     let on_disks = await_disks(&call, None, disks, within).await?;
@@ -333,7 +317,7 @@ impl Edit {
             Self::Entries(entries) => {
                 let mut map = json_map(current)?;
                 entries.apply(&mut map, now);
-                Ok(Value::new(map))
+                raw::keep_readable(current, map)
             }
             Self::Raw(bytes) => raw::write(current, bytes, now),
             Self::Join(value) => match current {

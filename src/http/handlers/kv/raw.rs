@@ -6,7 +6,7 @@ use annulus_core::kv::{KeyChange, Value};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
-use super::{StoreChange, json_map};
+use super::{JsonMap, StoreChange, json_map};
 use crate::http::error::ApiError;
 use crate::http::handlers::json_form::JsonForm;
 use crate::http::response::{Response, buffered};
@@ -29,6 +29,18 @@ pub(super) fn write(current: Option<&Value>, bytes: &[u8], now: Now) -> Result<V
         _ => 0,
     };
     Ok(RawValue { bytes: bytes.to_vec(), flags }.written_to(map, now))
+}
+
+/// Returns the map that a write of JSON entries has produced. Fails if it would turn a raw value into other content.
+pub(super) fn keep_readable(current: Option<&Value>, edited: JsonMap) -> Result<Value, ApiError> {
+    let must_stay_raw = current.and_then(RawValue::of).is_some() && !edited.is_empty();
+    let edited = Value::new(edited);
+    if must_stay_raw && RawValue::of(&edited).is_none() {
+        return Err(ApiError::conflict(
+            "the key's value is raw; write it with --raw or raw=true, or delete the key before you write JSON",
+        ));
+    }
+    Ok(edited)
 }
 
 fn read(value: &Value) -> Result<RawValue, ApiError> {

@@ -5,13 +5,15 @@
 
 use annulus_core::clock::Now;
 use annulus_core::kv::gossip::Contents;
+use annulus_core::kv::raw::RawValue;
 use annulus_core::kv::{CasAction, CasOutcome, Store, StoreError, Value, ValueError};
 
 use super::{Import, ImportOutcome};
 use crate::node::backup::BackupFailure;
 
 impl Import {
-    /// Merges a key that differs from the backup. Skips it if a stored copy does not decode.
+    /// Merges a key that differs from the backup. Skips it if a stored copy does not decode, or if only one side is a
+    /// raw value.
     pub(super) async fn merge(&self) -> Result<ImportOutcome, BackupFailure> {
         let now = self.stores.node.now();
         let invalid = |error| StoreError::of_value(&self.key, error);
@@ -22,6 +24,10 @@ impl Import {
                 Err(StoreError::Decode { .. }) => return Ok(ImportOutcome::Skipped),
                 entry => copies.push(entry?.map(|entry| entry.value)),
             }
+        }
+
+        if copies.iter().flatten().any(|copy| mixes_raw_and_json(copy, &self.value)) {
+            return Ok(ImportOutcome::Skipped);
         }
 
         let in_gossip = self.stores.written_gossip().and_then(|gossip| gossip.with_old_tombstones(&self.key));
@@ -60,6 +66,12 @@ impl Import {
         let outcome = store.cas(&self.key, Box::new(join)).await.inspect_err(|_| self.distrust_parity())?;
         Ok(matches!(outcome, CasOutcome::Written { .. }))
     }
+}
+
+/// Returns `true` if one value is raw and the other has JSON entries. Their join would not be readable as raw.
+fn mixes_raw_and_json(stored: &Value, saved: &Value) -> bool {
+    let has_entries = |value: &Value| !value.without_tombstones(None).0.content().is_empty();
+    RawValue::of(stored).is_some() != RawValue::of(saved).is_some() && has_entries(stored) && has_entries(saved)
 }
 
 /// Returns the part of `value` that no tombstone in `copies` removes.
