@@ -2,6 +2,7 @@
 
 pub(crate) mod connection;
 mod envelope;
+mod events;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -21,9 +22,10 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use self::connection::{Endpoint, RequestError, read_body};
+use self::events::Events;
 use crate::output::escape;
 
-/// Timeout for a response. Does not apply to event streams.
+/// Timeout for a response, or for the start of an event stream.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum line length in an event stream: enough for a 16 MiB value with every byte escaped.
@@ -319,8 +321,7 @@ impl Client {
 
     /// Opens a stream of server-sent events.
     pub(crate) async fn stream(&self, path: &str) -> anyhow::Result<Events<'_>> {
-        let response = self.send(Method::GET, path, None).await?;
-        Ok(Events { client: self, response, buffer: Vec::new() })
+        self.download(path).await.map(Events::new)
     }
 
     /// Requests a body of any size. The timeout applies to each chunk.
@@ -380,41 +381,6 @@ impl Download<'_> {
     pub(crate) async fn chunk(&mut self) -> anyhow::Result<Option<bytes::Bytes>> {
         let chunk = timeout(RESPONSE_TIMEOUT, self.response.chunk()).await.map_err(|_| self.client.timeout_error())?;
         chunk.map_err(|error| self.client.explain(&error.into()))
-    }
-}
-
-/// The items of a stream of server-sent events.
-pub(crate) struct Events<'a> {
-    client: &'a Client,
-    response: Response,
-    buffer: Vec<u8>,
-}
-
-impl Events<'_> {
-    /// Waits for the next event.
-    pub(crate) async fn next<T: DeserializeOwned>(&mut self) -> anyhow::Result<T> {
-        let mut searched = 0;
-        loop {
-            if let Some(end) = self.buffer.get(searched..).and_then(|new| new.iter().position(|byte| *byte == b'\n')) {
-                let line: Vec<u8> = self.buffer.drain(..=searched + end).collect();
-                searched = 0;
-                // Comments and empty lines are only keep-alives.
-                if let Some(data) = line.strip_prefix(b"data: ") {
-                    return envelope::parse(data)
-                        .and_then(T::deserialize)
-                        .context("cannot parse an event from the node");
-                }
-                continue;
-            }
-            searched = self.buffer.len();
-            if searched > MAX_LINE {
-                bail!("the node sent an event larger than 128 MiB");
-            }
-            match self.response.chunk().await.map_err(|error| self.client.explain(&error.into()))? {
-                Some(chunk) => self.buffer.extend_from_slice(&chunk),
-                None => bail!("the node ended the stream; it is shutting down"),
-            }
-        }
     }
 }
 

@@ -14,6 +14,7 @@ use annulus_core::ring::partition::OwnerHealth;
 use annulus_core::wording;
 use serde::{Deserialize, Serialize};
 
+pub use super::sse::KEEP_ALIVE;
 use super::types::{GuideStatus, PartitionRingStatus, Verdict};
 pub use crate::node::durability::Durability;
 

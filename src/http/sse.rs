@@ -15,7 +15,8 @@ use super::response::{self, Response};
 use crate::node::Node;
 
 /// Interval between keep-alive comments, which keep proxies from closing the stream and detect disconnected clients.
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// Clients rely on it to detect a silent node, so it must not grow.
+pub const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 /// Maximum concurrent streams.
 const MAX_STREAMS: usize = 256;
