@@ -1,9 +1,11 @@
-//! Adds two things that clap lacks: groups of commands in the help, and `--watch 5s` without an equals sign.
+//! Adds to clap: groups of commands in the help, `--watch 5s` without an equals sign, and an error for a value that
+//! clap reads as a request for help.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
 use annulus::config::parse_duration;
+use clap::error::ErrorKind;
 use clap::{Command, Parser};
 
 /// The headings of the help, each with its commands. The remaining commands follow under [`OTHER`].
@@ -18,8 +20,38 @@ const OTHER: &str = "Other";
 
 /// Parses the command line. Exits after printing the help or a usage error.
 pub(crate) fn parse<T: Parser>() -> T {
-    let matches = with_groups(T::command()).get_matches_from(join_intervals(std::env::args_os()));
-    T::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    let arguments = join_intervals(std::env::args_os());
+    let matches = with_groups(T::command()).try_get_matches_from(&arguments);
+    let error = match matches.and_then(|matches| T::from_arg_matches(&matches)) {
+        Ok(parsed) => return parsed,
+        Err(error) => error,
+    };
+
+    // The help exits with 0, which a script would take for success.
+    if error.kind() == ErrorKind::DisplayHelp
+        && let Some(value) = value_read_as_help(T::command(), arguments)
+    {
+        let _ = error.print();
+        let message =
+            format!("{value:?} was read as --help, so nothing was done. If it is a value, put -- before it\n");
+        clap::Error::raw(ErrorKind::UnknownArgument, message).exit();
+    }
+    error.exit()
+}
+
+/// Returns the argument that made clap show the help, if it may be meant as a value. That is a word such as `-host`, or
+/// the help flag in the place of the value of `kv put --raw`.
+fn value_read_as_help(root: Command, mut arguments: Vec<OsString>) -> Option<OsString> {
+    const PLACEHOLDER: &str = "\0";
+
+    let Some(flag) = arguments.iter_mut().find(|argument| *argument == "-h" || *argument == "--help") else {
+        return arguments.into_iter().find(|argument| argument.as_encoded_bytes().starts_with(b"-h"));
+    };
+    let flag = std::mem::replace(flag, PLACEHOLDER.into());
+    let matches = root.ignore_errors(true).try_get_matches_from(arguments).ok()?;
+    let put = matches.subcommand_matches("kv")?.subcommand_matches("put")?;
+    let is_raw = put.get_one::<bool>("raw") == Some(&true);
+    (is_raw && put.get_one::<String>("value")? == PLACEHOLDER).then_some(flag)
 }
 
 /// Replaces clap's list of commands with one list for each group.

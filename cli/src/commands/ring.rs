@@ -52,7 +52,7 @@ enum RingCommand {
         /// The ring's name.
         name: String,
         /// The key. It is hashed with the library's `key_hash`.
-        #[arg(required_unless_present = "hash")]
+        #[arg(required_unless_present = "hash", allow_negative_numbers = true)]
         key: Option<String>,
         /// A 32-bit hash to look up in place of a key, in decimal or as 0x and hexadecimal digits. Use it for programs
         /// that hash keys in their own way, such as Cortex, Mimir, Loki and Tempo.
@@ -68,6 +68,7 @@ enum RingCommand {
         /// The ring's name.
         name: String,
         /// The tenant's id.
+        #[arg(allow_negative_numbers = true)]
         tenant: String,
         /// Number of instances in the shard, or 0 for all. Optional if the application gives the node shard sizes.
         size: Option<u32>,
