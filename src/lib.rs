@@ -192,6 +192,8 @@ pub mod transport;
 #[cfg(feature = "durable")]
 #[doc(hidden)]
 pub use crate::actors::disk::opening::read_disk;
+#[doc(hidden)]
+pub use config::consul_key::refusal as consul_key_refusal;
 pub use config::{Config, JSON_PREFIX};
 pub use node::{
     Exit, Exposition, Fault, LeaveReport, MetricsFormat, Node, NodeBuilder, NodeCollector, NodeEvent, NotReady,

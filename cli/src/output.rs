@@ -5,13 +5,16 @@ pub(crate) mod log_format;
 pub(crate) mod table;
 pub(crate) mod verdict;
 
+use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::{LazyLock, Once};
 use std::time::{Duration, SystemTime};
 
 use annulus::config::format_duration;
 use annulus::http::types::Preflight;
 use annulus::migration::{Rollback, Stage};
+use annulus_core::escape::{printable, printable_json};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -39,7 +42,7 @@ impl Format {
     ) -> anyhow::Result<()> {
         match self {
             Self::Text => print_text(&text()?),
-            Self::Json => print_text(&escape_controls(&serde_json::to_string(json)?)),
+            Self::Json => print_text(&printable_json(&serde_json::to_string(json)?)),
         }
     }
 }
@@ -71,32 +74,35 @@ pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
 /// Makes untrusted text safe for a terminal by escaping characters that could move the cursor, change colours or
 /// reverse the writing direction.
 pub(crate) fn escape(text: &str) -> String {
-    annulus_core::escape::printable(text).into_owned()
+    printable(text).into_owned()
+}
+
+/// Formats a key for standard output. A file or pipe gets the exact name, so that other commands accept it, unless the
+/// name has control characters. Warns about the first name that is escaped.
+pub(crate) fn key_name(key: &str) -> Cow<'_, str> {
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+    static WARNED: Once = Once::new();
+
+    let shown = if *IS_TERMINAL || key.contains(char::is_control) { printable(key) } else { key.into() };
+    if shown != key {
+        WARNED.call_once(|| {
+            log::print_stderr(&format!(
+                "warning: names such as {shown} are escaped, so other commands will not find those keys. For the exact \
+                 names, run `annulus kv list --output json`"
+            ));
+        });
+    }
+    shown
 }
 
 /// Formats JSON on one line, safe for a terminal. JSON itself escapes only the control characters below 0x20.
 pub(crate) fn compact_json(value: &Value) -> String {
-    escape_controls(&value.to_string())
+    printable_json(&value.to_string()).into_owned()
 }
 
 /// Formats indented JSON, safe for a terminal.
 pub(crate) fn pretty(value: &Value) -> String {
-    escape_controls(&serde_json::to_string_pretty(value).unwrap_or_default())
-}
-
-/// Escapes the control characters that JSON allows but a terminal would interpret.
-fn escape_controls(json: &str) -> String {
-    let mut out = String::with_capacity(json.len());
-    for symbol in json.chars() {
-        match symbol {
-            '\n' | '"' | '\'' | '\\' => out.push(symbol),
-            _ if u32::from(symbol) < 0x10000 && symbol.escape_debug().len() > 1 => {
-                out.push_str(&format!("\\u{:04x}", u32::from(symbol)));
-            }
-            _ => out.push(symbol),
-        }
-    }
-    out
+    printable_json(&serde_json::to_string_pretty(value).unwrap_or_default()).into_owned()
 }
 
 /// Formats a table cell: escaped for the terminal, or `-` if empty.

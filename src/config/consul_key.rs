@@ -4,7 +4,8 @@
 //! a different key. It also rejects unprintable characters. Such keys are valid in gossip and etcd.
 
 /// Returns the reason why Consul cannot store this key, or `None` if no reason is known.
-pub(crate) fn refusal(key: &str) -> Option<&'static str> {
+#[must_use]
+pub fn refusal(key: &str) -> Option<&'static str> {
     let mut parts = key.split('/').peekable();
     if key.is_empty() {
         return Some("it is empty");

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use crate::client::{Client, NodeArgs};
 use crate::output::log::print_stderr;
-use crate::output::{Format, escape};
+use crate::output::{Format, compact_json, escape};
 
 /// The paths fetched from every node. None of them exposes a secret or a stored value.
 const PATHS: [&str; 20] = [
@@ -67,7 +67,7 @@ impl DebugCommand {
             if !answered {
                 silent.push(client.url().to_owned());
             }
-            writeln!(file, "{}", json!({ "node": client.url(), "answers": answers }))?;
+            writeln!(file, "{}", compact_json(&json!({ "node": client.url(), "answers": answers })))?;
         }
         file.flush().with_context(|| format!("cannot write {}", path.display()))?;
         if printed {

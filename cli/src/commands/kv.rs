@@ -4,6 +4,7 @@ mod accept_loss;
 mod backup_file;
 mod catch_up;
 mod consul_json;
+mod delete;
 mod etcd_json;
 mod export;
 mod import;
@@ -11,10 +12,15 @@ mod import_report;
 mod progress;
 mod raw;
 mod raw_file;
+mod raw_key;
 mod saved_file;
+mod watch;
+
+use std::path::Path;
 
 use annulus::http::MAX_BODY;
-use annulus::http::types::{Deleted, StoreChange, StoreEntry, StoreKeys, Written};
+use annulus::http::types::{StoreEntry, StoreKeys, Written};
+use annulus_core::escape::shell_word;
 use annulus_core::kv::json;
 use anyhow::{anyhow, ensure};
 use clap::Subcommand;
@@ -22,7 +28,8 @@ use reqwest::{Method, StatusCode};
 
 use crate::client::{ApiResponse, NodeArgs, NodeError, encode, segment};
 use crate::input;
-use crate::output::{Format, cell, compact_json, escape, optional, pretty};
+use crate::output::log::print_stderr;
+use crate::output::{Format, escape, key_name, optional, pretty};
 
 /// Maximum size of a value on standard input, including its indentation.
 const MAX_INPUT: u64 = 64 << 20;
@@ -40,12 +47,15 @@ pub(crate) enum KvCommand {
     },
     /// Write a key.
     ///
-    /// For a map of JSON values, sets the given entries, removes entries that are null, and keeps all others.
+    /// For a map of JSON values, sets the given entries, removes entries that are null, and keeps all others. A raw
+    /// value can be changed only with --raw.
     #[command(after_help = "Example:\n  annulus kv put annulus/kv/settings '{\"colour\": \"red\"}'")]
     Put {
         /// The key.
         key: String,
-        /// The value as JSON, or `-` to read it from standard input.
+        /// The value as JSON, or `-` to read it from standard input. It may start with a dash. If it equals an option
+        /// of this command, put `--` before it.
+        #[arg(allow_hyphen_values = true)]
         value: String,
         /// Store the value's bytes as they are, instead of reading them as JSON. The key must be under annulus/kv/.
         #[arg(long)]
@@ -62,15 +72,13 @@ pub(crate) enum KvCommand {
         #[command(flatten)]
         disks: Disks,
     },
-    /// Delete a key.
-    #[command(after_help = "Example:\n  annulus kv delete annulus/kv/settings")]
-    Delete {
-        /// The key.
-        key: String,
-        #[command(flatten)]
-        disks: Disks,
-    },
+    /// Delete a key, or all values under a prefix.
+    #[command(after_help = "Examples:\n  annulus kv delete annulus/kv/settings\n  \
+                            annulus kv delete --recurse annulus/kv/consul/ --dry-run")]
+    Delete(delete::DeleteArgs),
     /// List the keys that start with a prefix.
+    ///
+    /// A file or pipe gets the exact names, unless they have control characters. Those are escaped, with a warning.
     #[command(after_help = "Example:\n  annulus kv list annulus/kv/")]
     List {
         /// The prefix. Default: all keys.
@@ -78,14 +86,12 @@ pub(crate) enum KvCommand {
         prefix: String,
     },
     /// Print a key's value now and after every change, as one line of JSON each.
-    #[command(after_help = "Example:\n  annulus kv watch annulus/kv/settings")]
-    Watch {
-        /// The key.
-        key: String,
-        /// Print the bytes of a raw value and a line ending, instead of JSON.
-        #[arg(long)]
-        raw: bool,
-    },
+    ///
+    /// Exits with 1 if the node stops, or is silent for 45 seconds.
+    #[command(
+        after_help = "Examples:\n  annulus kv watch annulus/kv/settings\n  annulus kv watch --recurse annulus/kv/"
+    )]
+    Watch(watch::WatchArgs),
     /// Wait until the node has caught up on the values in gossip, and show its progress.
     ///
     /// Exits with 1 and names the cause if catching up has stalled, or if keys may be missing.
@@ -147,6 +153,7 @@ impl KvCommand {
                 output.print(&entry, || pretty(&entry.value))
             }
             Self::Put { key, value, raw, if_version, confirm, disks } => {
+                warn_about_file(&value);
                 let version = if_version.map(|version| format!("version={version}"));
                 let confirm = confirm.map(|who| format!("confirm={}", encode(&who)));
                 let parameters = [version, confirm, disks.parameter(), raw.then(|| "raw=true".to_owned())];
@@ -165,24 +172,12 @@ impl KvCommand {
                     format!("{done}, version {}{by}{}", optional(answer.version), on_disks(&answer))
                 })
             }
-            Self::Delete { key, disks } => {
-                let path = format!("{}?{}", path(&key)?, disks.parameter().unwrap_or_default());
-                let answer: ApiResponse<Deleted> = client.request(Method::DELETE, &path, None).await?;
-                output.print(&answer, || format!("{} is now absent{}", escape(&key), on_disks(&answer)))
-            }
+            Self::Delete(args) => args.run(&client, output).await,
             Self::List { prefix } => {
-                let answer: ApiResponse<StoreKeys> =
-                    client.get(&format!("/api/v1/kv?prefix={}", encode(&prefix))).await?;
-                output.print(&answer, || answer.keys.iter().map(|key| cell(key) + "\n").collect())
+                let answer: ApiResponse<StoreKeys> = client.get(&prefix_path(&prefix)).await?;
+                output.print(&answer, || answer.keys.iter().map(|key| key_name(key) + "\n").collect())
             }
-            Self::Watch { key, raw: true } => raw::watch(&client, &key, output).await,
-            Self::Watch { key, raw: false } => {
-                let mut changes = client.stream(&format!("{}?watch=true", path(&key)?)).await?;
-                loop {
-                    let change: StoreChange = changes.next().await?;
-                    output.print(&change, || compact_json(&change.value))?;
-                }
-            }
+            Self::Watch(args) => args.run(&client, output).await,
         }
     }
 }
@@ -199,16 +194,39 @@ fn explain_missing_route(error: anyhow::Error) -> anyhow::Error {
 
 /// Adds the likely cause to the error of a node that lacks the parameters `raw` and `merge`.
 fn explain_unknown_parameter(error: anyhow::Error) -> anyhow::Error {
+    with_release(error, "--raw, --into and --merge need a node of release 0.1.4 or later")
+}
+
+/// Adds the likely cause to the error of a node that lacks the parameters for `--recurse`.
+fn explain_unknown_recursion(error: anyhow::Error) -> anyhow::Error {
+    with_release(error, "this use of --recurse needs a node of release 0.1.5 or later")
+}
+
+fn with_release(error: anyhow::Error, need: &'static str) -> anyhow::Error {
     match error.downcast_ref::<NodeError>() {
-        Some(NodeError { message, .. }) if message.starts_with("unknown parameter") => {
-            error.context("--raw, --into and --merge need a node of release 0.1.4 or later")
-        }
+        Some(NodeError { message, .. }) if message.starts_with("unknown parameter") => error.context(need),
         _ => error,
     }
 }
 
+/// Returns the path that lists the keys under `prefix`.
+fn prefix_path(prefix: &str) -> String {
+    format!("/api/v1/kv?prefix={}", encode(prefix))
+}
+
 fn path(key: &str) -> anyhow::Result<String> {
     Ok(format!("/api/v1/kv/{}", segment(key)?))
+}
+
+/// Warns if `consul kv put` would read this value from a file.
+fn warn_about_file(value: &str) {
+    if let Some(file) = value.strip_prefix('@').filter(|file| Path::new(file).is_file()) {
+        print_stderr(&format!(
+            "warning: the value is the text {value:?}, and not the content of that file. To write the content, use \
+             `- < {}` as the value",
+            shell_word(file)
+        ));
+    }
 }
 
 fn json_argument(value: String) -> anyhow::Result<String> {

@@ -1,9 +1,13 @@
-//! `annulus kv export` and `annulus kv import`.
+//! `annulus kv export` and `annulus kv import`, and the commands for the imported keys.
 
 mod application;
+mod foreign_files;
 mod limits;
 mod merge;
+mod names;
+mod put;
 mod raw;
+mod recurse;
 mod saved_forms;
 
 use std::fs::File;
@@ -340,6 +344,8 @@ mod slow {
             };
             let app = Application::start("a", configure, with_types).await;
             restores(&app, &[]).await;
+            put::keeps_raw_keys_readable(&app);
+            recurse::follows_and_deletes_a_prefix(&app);
 
             // A ring that the exporting node does not have is no missing value.
             if matches!(store, StoreKind::Consul | StoreKind::Etcd) {

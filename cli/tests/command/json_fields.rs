@@ -237,7 +237,7 @@ async fn raw_values_and_backups(client: &mut Client) {
     for call in ["POST /api/v1/import?dry_run&merge", "POST /api/v1/import?dry_run&raw"] {
         client.call(call, "", Some(backup.as_str().into())).await;
     }
-    client.read(&["GET /api/v1/export?saved=true"]).await;
+    client.read(&["GET /api/v1/export?saved=true", "annulus kv delete --recurse annulus/kv/ --dry-run"]).await;
 }
 
 /// Makes a value differ between the stores, so that the parity report lists it.

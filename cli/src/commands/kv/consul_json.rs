@@ -1,63 +1,115 @@
 //! The JSON of `consul kv export` and `consul kv import`.
 
+use annulus::consul_key_refusal;
+use annulus::stores::consul::VALUE_LIMIT;
 use annulus_core::kv::backup::Record;
 use annulus_core::kv::raw::RawValue;
 use annulus_core::kv::{Codec as _, LwwMap};
-use anyhow::{Context as _, Result};
+use annulus_core::text::Size;
+use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use serde::{Deserialize, Serialize};
-use serde_json::Value as Json;
+use serde::{Deserialize, Deserializer};
+use serde_json::{Value as Json, json};
 
-use super::raw_file::RawKey;
+use super::raw_key::{RawKey, decode_base64};
+use crate::output::compact_json;
 
 const RECODED_NAME: &str = "the file is UTF-16, and PowerShell may have changed the characters of this name";
 
 /// One key. The aliases and a null value are the forms of Consul's HTTP API.
-#[derive(Deserialize, Serialize)]
+#[derive(Deserialize)]
 #[serde(expecting = "an object with key, flags and value")]
 struct Entry {
     #[serde(alias = "Key")]
     key: String,
     #[serde(alias = "Flags", default)]
     flags: u64,
-    /// Required, so that a misspelt field is not read as an empty value.
-    #[serde(alias = "Value", deserialize_with = "Option::deserialize")]
+    /// `None` if the field is missing.
+    #[serde(alias = "Value", default, deserialize_with = "null_as_empty")]
     value: Option<String>,
+    #[serde(alias = "Namespace")]
+    namespace: Option<String>,
+    #[serde(alias = "Partition")]
+    partition: Option<String>,
+}
+
+fn null_as_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    Option::deserialize(deserializer).map(|text| Some(text.unwrap_or_default()))
+}
+
+/// An [`Entry`] that is converted as soon as it is parsed, which saves memory.
+#[derive(Deserialize)]
+#[serde(try_from = "Entry")]
+struct Converted(RawKey);
+
+impl TryFrom<Entry> for Converted {
+    type Error = anyhow::Error;
+
+    fn try_from(Entry { key, flags, value, namespace, partition }: Entry) -> Result<Self> {
+        // A misspelt field must not be read as an empty value.
+        ensure!(value.is_some() || key.ends_with('/'), "missing field `value` of {key:?}, which is not a folder");
+        let bytes = decode_base64(&value.unwrap_or_default());
+        let bytes = bytes.with_context(|| format!("the value of {key:?} is not Base64"))?;
+
+        let is_named = |name: &String| !name.is_empty() && name != "default";
+        let namespace = match (namespace.filter(is_named), partition.filter(is_named)) {
+            (None, None) => None,
+            (Some(namespace), None) => Some(format!("namespace {namespace:?}").into()),
+            (None, Some(partition)) => Some(format!("partition {partition:?}").into()),
+            (Some(namespace), Some(partition)) => {
+                Some(format!("namespace {namespace:?} in the partition {partition:?}").into())
+            }
+        };
+        Ok(Self(RawKey { name: key, value: RawValue { bytes, flags }, warning: None, namespace }))
+    }
 }
 
 pub(super) fn parse(text: &str, was_utf16: bool) -> Result<Vec<RawKey>> {
-    let entries: Vec<Entry> = serde_json::from_str(text)?;
-    let convert = |Entry { key, flags, value }| {
-        let bytes = BASE64_STANDARD.decode(value.unwrap_or_default());
-        let bytes = bytes.with_context(|| format!("the value of {key:?} is not Base64"))?;
-        let warning = (was_utf16 && !key.is_ascii()).then_some(RECODED_NAME);
-        Ok(RawKey { name: key, value: RawValue { bytes, flags }, warning })
-    };
-    entries.into_iter().map(convert).collect()
+    let keys: Vec<Converted> = serde_json::from_str(text)?;
+    let with_warning =
+        |Converted(key)| RawKey { warning: (was_utf16 && !key.name.is_ascii()).then_some(RECODED_NAME), ..key };
+    Ok(keys.into_iter().map(with_warning).collect())
+}
+
+/// A raw value with its name in Consul.
+pub(super) struct ConsulKey<'a> {
+    name: &'a str,
+    value: RawValue,
+}
+
+impl<'a> ConsulKey<'a> {
+    /// Returns `None` unless the record is a raw value with a name under `prefix`.
+    pub(super) fn of(record: &'a Record, prefix: &str) -> Option<Self> {
+        let name = record.key.strip_prefix(prefix).filter(|name| !name.is_empty())?;
+        let value = RawValue::of(&LwwMap::<Json>::codec().decode(&record.value).ok()?)?;
+        Some(Self { name, value })
+    }
+
+    /// Returns the reason why Consul would not store the key under its name, if one is known.
+    pub(super) fn refusal(&self) -> Option<String> {
+        let Self { name, value } = self;
+        if let Some(reason) = consul_key_refusal(name) {
+            return Some(format!("Consul cannot store the name {name:?}, because {reason}"));
+        }
+        (value.bytes.len() > VALUE_LIMIT)
+            .then(|| format!("the value of {name:?} exceeds Consul's default limit of {}", Size(VALUE_LIMIT as u64)))
+    }
 }
 
 /// Writes raw values. The caller concatenates the returned parts, which are valid JSON only with the last one.
+#[derive(Default)]
 pub(super) struct ConsulEncoder {
-    /// The start of each key that is left out.
-    prefix: String,
     has_entries: bool,
 }
 
 impl ConsulEncoder {
-    pub(super) const fn new(prefix: String) -> Self {
-        Self { prefix, has_entries: false }
-    }
-
-    /// Returns `None` unless the record is a raw value with a name under the prefix.
-    pub(super) fn record(&mut self, record: &Record) -> Option<String> {
-        let key = record.key.strip_prefix(&self.prefix).filter(|name| !name.is_empty())?.to_owned();
-        let RawValue { bytes, flags } = RawValue::of(&LwwMap::<Json>::codec().decode(&record.value).ok()?)?;
-        let entry = serde_json::to_string(&Entry { key, flags, value: Some(BASE64_STANDARD.encode(bytes)) }).ok()?;
-
+    pub(super) fn entry(&mut self, ConsulKey { name, value }: ConsulKey<'_>) -> String {
         let separator = if self.has_entries { ',' } else { '[' };
         self.has_entries = true;
-        Some(format!("{separator}\n{entry}"))
+        let key = compact_json(&json!(name));
+        let RawValue { bytes, flags } = value;
+        format!("{separator}\n{{\"key\":{key},\"flags\":{flags},\"value\":\"{}\"}}", BASE64_STANDARD.encode(bytes))
     }
 
     pub(super) fn finish(self) -> String {

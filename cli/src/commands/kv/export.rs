@@ -1,14 +1,15 @@
 //! `annulus kv export`: writes a backup of the application's values to standard output.
 
 use std::io::{self, IsTerminal as _, Write as _};
+use std::mem;
 use std::path::{Path, PathBuf};
 
 use annulus_core::kv::backup::{Decoder, Encoder, Record};
 use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::plural::count;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 
-use super::consul_json::ConsulEncoder;
+use super::consul_json::{ConsulEncoder, ConsulKey};
 use super::progress::Progress;
 use super::{explain_missing_route, raw};
 use crate::client::{Client, encode};
@@ -20,7 +21,7 @@ pub(crate) struct ExportArgs {
     #[arg(default_value = "")]
     prefix: String,
     /// Export the keys that this node has, even if other members or the store have keys of other types, or cannot be
-    /// checked.
+    /// checked. With --format consul, also leave out the keys that do not suit Consul.
     #[arg(long)]
     partial: bool,
     /// Read this file instead of a node: a disk that was set aside, or the values.redb of a stopped node.
@@ -39,7 +40,8 @@ enum FileFormat {
     /// A backup for `annulus kv import`.
     #[default]
     Annulus,
-    /// JSON for `consul kv import`, with the prefix removed from each key. All values must be raw.
+    /// JSON for `consul kv import`, with the prefix removed from each key. All values must be raw. Keys that
+    /// Consul would not accept are named, and the exit code is then 1.
     Consul,
 }
 
@@ -50,85 +52,126 @@ impl ExportArgs {
         }
         // A terminal, as under `kubectl exec -t`, would mix standard error into the backup.
         let is_quiet = !self.dry_run && io::stdout().is_terminal() && io::stderr().is_terminal();
-        let mut progress = Progress::new("exporting", None).quiet(is_quiet);
+        let mut export = Export::new(&self, Progress::new("exporting", None).quiet(is_quiet));
         match &self.disk {
-            Some(disk) => self.export_disk(disk, &mut progress)?,
-            None => self.export_node(client, &mut progress).await?,
+            Some(disk) => export.read_disk(disk)?,
+            None => export.read_node(client).await?,
         }
 
+        ensure!(
+            export.rejected == 0,
+            "Consul would not accept {}. Pass --partial to leave such keys out. To remove a leading slash from all \
+             names, add another slash to the prefix",
+            count(export.rejected, "key")
+        );
         if !is_quiet {
             let verb = if self.dry_run { "would export" } else { "exported" };
-            print_stderr(&format!("{verb} {}", count(progress.done(), "key")));
+            print_stderr(&format!("{verb} {}", count(export.progress.done(), "key")));
         }
         Ok(())
     }
+}
 
-    fn consul_encoder(&self) -> Option<ConsulEncoder> {
-        (self.format == FileFormat::Consul).then(|| ConsulEncoder::new(self.prefix.clone()))
+/// An export in progress.
+struct Export<'a> {
+    args: &'a ExportArgs,
+    progress: Progress,
+    backup: Encoder,
+    consul: ConsulEncoder,
+    /// The number of written keys that Consul would not accept.
+    rejected: usize,
+}
+
+impl<'a> Export<'a> {
+    fn new(args: &'a ExportArgs, progress: Progress) -> Self {
+        Self { args, progress, backup: Encoder::default(), consul: ConsulEncoder::default(), rejected: 0 }
     }
 
-    async fn export_node(&self, client: &Client, progress: &mut Progress) -> Result<()> {
-        let path = format!("/api/v1/export?prefix={}&partial={}", encode(&self.prefix), self.partial);
+    async fn read_node(&mut self, client: &Client) -> Result<()> {
+        let ExportArgs { prefix, partial, format, dry_run, .. } = self.args;
+        let path = format!("/api/v1/export?prefix={}&partial={partial}", encode(prefix));
         let mut download = client.download(&path).await.map_err(explain_missing_route)?;
 
+        // A terminal never gets the node's bytes, because older releases leave control characters in names.
+        let is_copied = *format == FileFormat::Annulus && !io::stdout().is_terminal();
         let unusable = || format!("the response of {} is unusable", client.url());
         let mut decoder = Decoder::default();
-        let mut consul = self.consul_encoder();
         while let Some(chunk) = download.chunk().await? {
             let records = decoder.push(&chunk).with_context(unusable)?;
-            match &mut consul {
-                Some(consul) => records.iter().try_for_each(|record| self.write_consul(consul, record, progress))?,
-                None => {
-                    progress.advance(records.len());
-                    self.write(&chunk)?;
-                }
+            if is_copied {
+                self.progress.advance(records.len());
+                self.write(&chunk)?;
+            } else {
+                records.into_iter().try_for_each(|record| self.write_record(record))?;
             }
         }
         decoder.finish().with_context(unusable)?;
-        if let Some(consul) = consul {
-            self.write(consul.finish().as_bytes())?;
-        } else if !self.partial && !self.dry_run {
+        if !is_copied {
+            self.write_end()?;
+        }
+
+        if *format == FileFormat::Annulus && !partial && !dry_run {
             // The backup is good even if its time is not recorded, as by release 0.1.3.
             let _ = client.download(&format!("{path}&saved=true")).await;
         }
         Ok(())
     }
 
-    fn export_disk(&self, disk: &Path, progress: &mut Progress) -> Result<()> {
-        let mut encoder = Encoder::default();
-        let mut consul = self.consul_encoder();
-        let mut visit = |KeyValuePair { key, codec, value, .. }| {
-            if !key.starts_with(&self.prefix) {
-                return Ok(());
-            }
-            let record = Record { key, codec, value: value.into() };
-            if let Some(consul) = &mut consul {
-                return self.write_consul(consul, &record, progress);
-            }
-            progress.advance(1);
-            self.write(encoder.record(record).as_bytes())
+    fn read_disk(&mut self, disk: &Path) -> Result<()> {
+        let mut visit = |KeyValuePair { key, codec, value, .. }| match key.starts_with(&self.args.prefix) {
+            true => self.write_record(Record { key, codec, value: value.into() }),
+            false => Ok(()),
         };
         annulus::read_disk(disk, &mut visit).with_context(|| format!("cannot export {}", disk.display()))?;
-        let end = consul.map_or_else(|| encoder.finish(), ConsulEncoder::finish);
-        Ok(self.write(end.as_bytes())?)
+        Ok(self.write_end()?)
     }
 
-    fn write_consul(&self, encoder: &mut ConsulEncoder, record: &Record, progress: &mut Progress) -> io::Result<()> {
-        if let Some(entry) = encoder.record(record) {
-            progress.advance(1);
-            return self.write(entry.as_bytes());
+    fn write_record(&mut self, record: Record) -> io::Result<()> {
+        let text = match self.args.format {
+            FileFormat::Annulus => Some(self.backup.record(record)),
+            FileFormat::Consul => self.consul_entry(&record)?,
+        };
+        let Some(text) = text else { return Ok(()) };
+        self.progress.advance(1);
+        self.write(text.as_bytes())
+    }
+
+    /// Returns `None` if `--partial` leaves the record out.
+    fn consul_entry(&mut self, record: &Record) -> io::Result<Option<String>> {
+        let ExportArgs { prefix, partial, .. } = self.args;
+        let Some(key) = ConsulKey::of(record, prefix) else {
+            let cause = if record.key == *prefix { "has no name without the prefix" } else { "is not a raw value" };
+            let fault = format!("the key {:?} {cause}", record.key);
+            if !partial {
+                let message = format!("{fault}. Give another prefix, or pass --partial to leave it out");
+                return Err(io::Error::other(message));
+            }
+            print_stderr(&format!("{fault}, and was left out"));
+            return Ok(None);
+        };
+
+        if let Some(refusal) = key.refusal() {
+            if *partial {
+                print_stderr(&format!("{refusal}. The key was left out"));
+                return Ok(None);
+            }
+            // The key is still written, because the user can edit the file or raise Consul's limit.
+            print_stderr(&refusal);
+            self.rejected += 1;
         }
-        let cause = if record.key == self.prefix { "has no name without the prefix" } else { "is not a raw value" };
-        let fault = format!("the key {:?} {cause}", record.key);
-        if !self.partial {
-            return Err(io::Error::other(format!("{fault}. Give another prefix, or pass --partial to leave it out")));
-        }
-        print_stderr(&format!("{fault}, and was left out"));
-        Ok(())
+        Ok(Some(self.consul.entry(key)))
+    }
+
+    fn write_end(&mut self) -> io::Result<()> {
+        let end = match self.args.format {
+            FileFormat::Annulus => mem::take(&mut self.backup).finish(),
+            FileFormat::Consul => mem::take(&mut self.consul).finish(),
+        };
+        self.write(end.as_bytes())
     }
 
     fn write(&self, bytes: &[u8]) -> io::Result<()> {
-        if self.dry_run {
+        if self.args.dry_run {
             return Ok(());
         }
         let mut stdout = io::stdout().lock();

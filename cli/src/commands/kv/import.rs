@@ -16,6 +16,7 @@ use super::saved_file::SavedFile;
 use super::{explain_missing_route, explain_unknown_parameter, raw};
 use crate::client::Client;
 use crate::output::Format;
+use crate::output::log::print_stderr;
 
 /// Maximum number of keys in one request, which a slow store must write within the client's timeout.
 const KEYS_PER_REQUEST: usize = 128;
@@ -37,8 +38,9 @@ pub(crate) struct ImportArgs {
     /// increments. Later writes and removals of entries stay in force.
     #[arg(long, conflicts_with_all = ["overwrite", "into"])]
     merge: bool,
-    /// Read the JSON of `consul kv export` or `etcdctl get -w json`, and store its keys as raw values under this
-    /// prefix, which must be under annulus/kv/. Annulus's own rings, leases and records are refused and named.
+    /// Read the JSON of `consul kv export`, `etcdctl get -w json` or etcd's gateway, and store its keys as raw values
+    /// under this prefix, which must be under annulus/kv/. Annulus's own rings, leases and records are refused and
+    /// named.
     #[arg(long, value_name = "PREFIX", value_parser = raw::folder)]
     into: Option<String>,
     /// Report the changes without making them.
@@ -52,16 +54,22 @@ impl ImportArgs {
         let prefix = self.prefix.as_deref().unwrap_or_default();
         let mut source = self.open(prefix).with_context(untouched)?;
         let keys = source.count().with_context(untouched)?;
-        ensure!(keys > 0 || prefix.is_empty(), "the backup has no key that starts with {prefix:?}");
+        if keys == 0 {
+            ensure!(prefix.is_empty(), "the file has no key that starts with {prefix:?}");
+            print_stderr("warning: the file has no keys. Check the prefix and the access rights of the export");
+        }
 
         let mut report = self.send(client, &mut source, keys, true).await.with_context(untouched)?;
         let mut verdict = report.check(keys);
         if !self.dry_run && verdict.is_ok() {
+            // Each report holds the names of all keys.
+            drop(report);
             let sent = self.send(client, &mut source, keys, false).await;
             report = sent.context("the import was interrupted, and can be repeated")?;
             verdict = report.check(keys);
         }
 
+        drop(source);
         let printed = output.print(&report, || report.text());
         verdict.and(printed)
     }
@@ -88,6 +96,9 @@ impl ImportArgs {
             let response = response.map_err(explain_missing_route).map_err(explain_unknown_parameter)?;
             report.add_batch(&response);
             progress.advance(response.keys.len());
+            if dry_run && progress.done() < keys {
+                report.check_early(keys, progress.done())?;
+            }
         }
         Ok(report)
     }
@@ -105,12 +116,15 @@ impl Source {
     fn records(&mut self) -> Result<Records<'_>> {
         match self {
             Self::Backup { file, prefix } => Ok(Box::new(BackupRecords::new(file, prefix)?)),
-            Self::Raw(file) => Ok(Box::new(file.records.iter().cloned().map(Ok))),
+            Self::Raw(file) => Ok(Box::new(file.records())),
         }
     }
 
     /// Counts the keys, which also verifies a backup's checksum.
     fn count(&mut self) -> Result<usize> {
+        if let Self::Raw(file) = self {
+            return Ok(file.count());
+        }
         let mut progress = Progress::new("reading", None);
         for record in self.records()? {
             record?;
@@ -122,7 +136,7 @@ impl Source {
     fn warnings(&self) -> BTreeMap<String, String> {
         match self {
             Self::Backup { .. } => BTreeMap::new(),
-            Self::Raw(file) => file.warnings.clone(),
+            Self::Raw(file) => file.warnings(),
         }
     }
 }

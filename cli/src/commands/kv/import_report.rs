@@ -7,8 +7,10 @@ use annulus_core::plural::count;
 use anyhow::{Result, ensure};
 use serde::Serialize;
 
-use crate::output::escape;
 use crate::output::log::print_stderr;
+use crate::output::{escape, key_name};
+
+const MAKE_ROOM: &str = "Raise the limit on all nodes, or select fewer keys with --prefix";
 
 /// The outcome of one pass over the backup.
 #[derive(Default, Serialize)]
@@ -50,6 +52,21 @@ impl Report {
         if self.dry_run { self.check_capacity() } else { Ok(()) }
     }
 
+    /// Fails during a dry run if the first `checked` keys already show that all `keys` do not fit.
+    pub(super) fn check_early(&self, keys: usize, checked: usize) -> Result<()> {
+        let Some(ImportCapacity { needed_keys, free_keys: Some(free), max_keys, .. }) = self.capacity else {
+            return Ok(());
+        };
+        // Refused keys and empty maps need no room, so the size of the file decides only if it is far too large.
+        let is_far_too_large = max_keys.is_some_and(|max| (keys - checked) as u64 / 2 > max);
+        ensure!(
+            needed_keys <= free && !is_far_too_large,
+            "it has {}, and memberlist.max_keys leaves room for {free} new ones. {MAKE_ROOM}",
+            count(keys, "key")
+        );
+        Ok(())
+    }
+
     fn check_capacity(&self) -> Result<()> {
         let Some(capacity) = self.capacity else {
             print_stderr(
@@ -63,11 +80,7 @@ impl Report {
             shortage("byte", capacity.needed_bytes.try_into().unwrap_or(0), capacity.free_bytes),
         ];
         let shortages: Vec<String> = shortages.into_iter().flatten().collect();
-        ensure!(
-            shortages.is_empty(),
-            "nothing was imported, because {}. Raise the limit on all nodes, or select fewer keys with --prefix",
-            shortages.join(", and ")
-        );
+        ensure!(shortages.is_empty(), "nothing was imported, because {}. {MAKE_ROOM}", shortages.join(", and "));
         Ok(())
     }
 
@@ -86,20 +99,19 @@ impl Report {
 
     pub(super) fn text(&self) -> String {
         let tense = if self.dry_run { "would be " } else { "" };
-        let mut lines = Vec::new();
+        let mut text = String::new();
+        let mut line = |key: &str, remark: &str| text.extend([&*key_name(key), ": ", escape(remark).as_str(), "\n"]);
         if self.dry_run {
-            lines.extend(self.added.iter().map(|key| format!("{key}: would be added")));
+            self.added.iter().for_each(|key| line(key, "would be added"));
         }
-        lines.extend(self.replaced.iter().map(|key| format!("{key}: {tense}replaced")));
-        lines.extend(self.merged.iter().map(|key| format!("{key}: {tense}merged")));
-        lines.extend(self.refused.iter().map(|(key, cause)| format!("{key}: {tense}refused, because {cause}")));
-        lines.extend(
-            self.skipped.iter().map(|key| format!("{key}: {tense}skipped, because it differs from the backup")),
-        );
-        lines.extend(self.warnings.iter().map(|(key, warning)| format!("{key}: WARNING: {warning}")));
-        lines.extend(self.failed.iter().map(|(key, cause)| format!("{key}: FAILED: {cause}")));
+        self.replaced.iter().for_each(|key| line(key, &format!("{tense}replaced")));
+        self.merged.iter().for_each(|key| line(key, &format!("{tense}merged")));
+        self.refused.iter().for_each(|(key, cause)| line(key, &format!("{tense}refused, because {cause}")));
+        self.skipped.iter().for_each(|key| line(key, &format!("{tense}skipped, because it differs from the backup")));
+        self.warnings.iter().for_each(|(key, warning)| line(key, &format!("WARNING: {warning}")));
+        self.failed.iter().for_each(|(key, cause)| line(key, &format!("FAILED: {cause}")));
 
-        let mut summary = format!(
+        text += &format!(
             "{} {tense}added, {} replaced, {} unchanged, {} skipped",
             count(self.added.len(), "key"),
             self.replaced.len(),
@@ -107,16 +119,15 @@ impl Report {
             self.skipped.len()
         );
         if !self.merged.is_empty() {
-            summary += &format!(", {} merged", self.merged.len());
+            text += &format!(", {} merged", self.merged.len());
         }
         if !self.refused.is_empty() {
-            summary += &format!(", {} refused", self.refused.len());
+            text += &format!(", {} refused", self.refused.len());
         }
-        lines.push(summary);
         if !self.skipped.is_empty() {
-            lines.push("To replace the skipped keys, pass --overwrite.".to_owned());
+            text += "\nTo replace the skipped keys, pass --overwrite.";
         }
-        lines.iter().map(|line| escape(line) + "\n").collect()
+        text
     }
 }
 

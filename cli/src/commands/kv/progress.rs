@@ -1,4 +1,4 @@
-//! Reports the progress of an export or import on standard error, in lines that also suit a job's log.
+//! Reports the progress of a command for many keys on standard error, in lines that also suit a job's log.
 
 use std::time::{Duration, Instant};
 

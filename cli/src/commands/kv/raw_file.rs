@@ -1,51 +1,67 @@
 //! Converts a file with keys from Consul or etcd into records of raw values.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use annulus_core::clock::Now;
 use annulus_core::kv::backup::Record;
-use annulus_core::kv::pair::{MAX_VALUE_LEN, check_key};
-use annulus_core::kv::raw::RawValue;
-use annulus_core::kv::{Codec as _, LwwMap};
-use annulus_core::text::{self, Size};
+use annulus_core::text;
 use anyhow::{Context as _, Result, bail, ensure};
-use serde_json::Value as Json;
 
+use super::raw_key::RawKey;
 use super::saved_file::{SavedFile, Text};
 use super::{consul_json, etcd_json};
+use crate::output::log::print_stderr;
 
 /// Maximum size of the JSON, which is read into memory.
 const MAX_BYTES: u64 = 256 << 20;
 
-/// A key as the other store had it.
-pub(super) struct RawKey {
-    pub(super) name: String,
-    pub(super) value: RawValue,
-    pub(super) warning: Option<&'static str>,
-}
-
-#[derive(Default)]
+/// The selected keys of a file. Their records are larger, so each pass encodes them again.
 pub(super) struct RawFile {
-    pub(super) records: Vec<Record>,
-    /// Warnings by the key of their record.
-    pub(super) warnings: BTreeMap<String, String>,
+    keys: Vec<RawKey>,
+    into: String,
 }
 
 impl RawFile {
-    /// Reads the keys that start with `prefix`, and puts `into` before their names.
+    /// Reads the keys that start with `prefix`. Their records have `into` before their names.
     pub(super) fn read(mut file: SavedFile, prefix: &str, into: &str) -> Result<Self> {
-        let keys = parse(file.text()?)?;
-        let mut seen = BTreeSet::new();
-        let mut converted = Self::default();
-        for RawKey { name, value, warning } in keys.into_iter().filter(|key| key.name.starts_with(prefix)) {
-            ensure!(seen.insert(name.clone()), "the key {name:?} occurs twice");
-            let record = record(into, &name, &value).with_context(|| format!("the key {name:?} is unusable"))?;
-            if let Some(warning) = warning {
-                converted.warnings.insert(record.key.clone(), warning.to_owned());
-            }
-            converted.records.push(record);
+        let mut keys = parse(file.text()?)?;
+        keys.retain(|key| key.name.starts_with(prefix));
+        warn_about_namespaces(&keys);
+
+        let mut seen = HashSet::with_capacity(keys.len());
+        for key in &keys {
+            ensure!(seen.insert(&key.name), "the key {:?} occurs twice", key.name);
+            key.check_name(into).with_context(|| key.unusable())?;
         }
-        Ok(converted)
+        Ok(Self { keys, into: into.to_owned() })
+    }
+
+    pub(super) const fn count(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = Result<Record>> {
+        self.keys.iter().map(|key| key.record(&self.into).with_context(|| key.unusable()))
+    }
+
+    /// Returns the warnings by the key of their record.
+    pub(super) fn warnings(&self) -> BTreeMap<String, String> {
+        let mut warnings = BTreeMap::new();
+        for key in &self.keys {
+            warnings.extend(key.warning.map(|warning| (key.key(&self.into), warning.to_owned())));
+        }
+        warnings
+    }
+}
+
+fn warn_about_namespaces(keys: &[RawKey]) {
+    let mut named = BTreeSet::new();
+    for namespace in keys.iter().filter_map(|key| key.namespace.as_deref()) {
+        if named.insert(namespace) {
+            print_stderr(&format!(
+                "warning: the file has keys from Consul's {namespace}, which is not stored with them. Give each \
+                 namespace its own prefix, and select the namespace when you import the keys into Consul again"
+            ));
+        }
     }
 }
 
@@ -62,16 +78,4 @@ fn parse(Text { reader, was_utf16 }: Text<'_>) -> Result<Vec<RawKey>> {
              that a terminal added"
         ),
     }
-}
-
-fn record(into: &str, name: &str, value: &RawValue) -> Result<Record> {
-    ensure!(!name.is_empty(), "its name is empty");
-    ensure!(!name.contains(char::REPLACEMENT_CHARACTER), "its name is not UTF-8, or was damaged by a conversion");
-    let key = format!("{into}{name}");
-    check_key(&key)?;
-
-    let codec = LwwMap::<Json>::codec();
-    let value = codec.encode(&value.written_to(LwwMap::new(), Now::read()))?;
-    ensure!(value.len() <= MAX_VALUE_LEN, "its encoded value exceeds the limit of {}", Size(MAX_VALUE_LEN as u64));
-    Ok(Record { key, codec: codec.id().to_owned(), value })
 }

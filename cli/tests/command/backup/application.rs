@@ -1,13 +1,15 @@
 //! An application that embeds a node with its own types, and serves the HTTP API.
 
 use std::convert::Infallible;
-use std::process::Command;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
 
 use annulus::clock::Now;
 use annulus::http::Server;
 use annulus::kv::{Counter, LwwMap, MergeMap, Mergeable};
 use annulus::node::NodeBuilder;
 use annulus::{Config, Node};
+use annulus_testkit::child_process::ChildGuard;
 use annulus_testkit::cluster::agent::annulus_command;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -81,6 +83,17 @@ impl Application {
     #[track_caller]
     pub(super) fn run(&self, arguments: &str, code: i32, parts: &[&str]) -> String {
         expect(&mut self.command(arguments), code, parts)
+    }
+
+    /// Starts a command, and returns a function that waits for its next line. Dropping the function ends the command.
+    pub(super) fn follow(&self, arguments: &str) -> impl FnMut() -> Vec<u8> {
+        let child = self.command(arguments).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+        let mut child = ChildGuard::from(child.unwrap());
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).split(b'\n');
+        move || {
+            let _running = &child;
+            lines.next().unwrap().unwrap()
+        }
     }
 
     #[track_caller]

@@ -8,8 +8,10 @@ use annulus::kv::LwwMap;
 use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::root;
 use annulus_testkit::servers::http::respond_once;
+use serde_json::{Value, json};
 
 use super::application::{Application, expect, with_types};
+use super::raw::INTO;
 use super::{mirrored, single};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -35,6 +37,16 @@ async fn an_import_that_exceeds_max_keys_changes_nothing() {
     exact.import(&backup, "", 0, &["150 keys added"]);
     exact.run("kv delete map/1", 0, &["map/1 is now absent"]);
     exact.import(&backup, "", 0, &["1 key added"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_that_cannot_fit_is_refused_before_all_keys_are_checked() {
+    let app = Application::start("a", |config| config.memberlist.max_keys = 200, with_types).await;
+    for keys in [300, 2000] {
+        let file: Value = (0..keys).map(|number| json!({ "key": number.to_string(), "value": "" })).collect();
+        let cause = format!("it has {keys} keys, and memberlist.max_keys leaves room for 200");
+        assert_eq!(app.import(&file.to_string(), INTO, 1, &["nothing was imported", &cause]), "");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -85,4 +97,5 @@ fn an_older_node_is_named_as_the_cause() {
     for arguments in ["kv import backup-v1.jsonl --merge", "kv get --raw a", "kv put --raw a b", "kv watch --raw a"] {
         run(arguments, "400 Bad Request", r#"{"error":"unknown parameter"}"#, 1, "release 0.1.4 or later");
     }
+    run("kv watch --raw --recurse a", "400 Bad Request", r#"{"error":"unknown parameter"}"#, 1, "0.1.5 or later");
 }

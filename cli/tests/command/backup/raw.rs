@@ -1,13 +1,11 @@
 //! Plain data from Consul and etcd, and `--raw`.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::Stdio;
 
 use annulus::testing::MemoryBackend;
 use annulus_testkit::checks::releases::released;
-use annulus_testkit::child_process::{ChildGuard, clean_command};
+use annulus_testkit::child_process::clean_command;
 use annulus_testkit::cluster::agent::Agent;
 use annulus_testkit::servers::consul::{self, Consul};
 use serde_json::{Value, json};
@@ -16,7 +14,7 @@ use super::application::{Application, expect, with_types};
 use super::saved_forms::utf16;
 use super::{mirrored, on_backend, single};
 
-const INTO: &str = "--into annulus/kv/old";
+pub(super) const INTO: &str = "--into annulus/kv/old";
 
 fn durable_agent(id: &str, directory: &Path, seed: &str) -> Agent {
     let config = format!(
@@ -82,12 +80,10 @@ async fn raw_keys_are_compared_by_content_and_keep_their_flags() {
     app.import(file, INTO, 0, &["1 key added"]);
     app.import(file, INTO, 0, &["1 unchanged"]);
 
-    let mut watch = app.command("kv watch --raw annulus/kv/old/a").stdout(Stdio::piped()).spawn().unwrap();
-    let mut changes = BufReader::new(watch.stdout.take().unwrap()).split(b'\n');
-    let _watch = ChildGuard::from(watch);
-    assert_eq!(changes.next().unwrap().unwrap(), b"one");
+    let mut next_change = app.follow("kv watch --raw annulus/kv/old/a");
+    assert_eq!(next_change(), b"one");
     app.pipe(b"\xff\xfe\0", "kv put --raw annulus/kv/old/a -", 0, &["written"]);
-    assert_eq!(changes.next().unwrap().unwrap(), b"\xff\xfe\0");
+    assert_eq!(next_change(), b"\xff\xfe\0");
     app.run("kv export annulus/kv/old --format consul", 0, &[r#"{"key":"a","flags":7,"value":"//4A"}"#]);
 
     app.import(file, INTO, 0, &["1 skipped"]);

@@ -22,6 +22,8 @@ pub struct ImportCapacity {
     pub free_keys: Option<u64>,
     /// The unused part of `memberlist.max_bytes`, or `None` if the import does not write to gossip.
     pub free_bytes: Option<u64>,
+    /// `memberlist.max_keys`, or `None` if the import does not write to gossip or the node is older than release 0.1.5.
+    pub max_keys: Option<u64>,
 }
 
 /// The growth of the gossip store through one key.
@@ -43,6 +45,7 @@ impl Node {
             needed_bytes: results.iter().map(|result| result.growth.bytes).sum(),
             free_keys: gossip.map(|gossip| u64::from(limits.max_keys).saturating_sub(gossip.occupied_keys() as u64)),
             free_bytes: gossip.map(|gossip| limits.max_bytes.0.saturating_sub(gossip.occupied_bytes() as u64)),
+            max_keys: gossip.map(|_| limits.max_keys.into()),
         })
     }
 }
