@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use annulus_core::kv::backup::{Decoder, Encoder, Record};
 use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::plural::count;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 
 use super::consul_json::{ConsulEncoder, ConsulKey};
 use super::progress::Progress;
@@ -21,7 +21,7 @@ pub(crate) struct ExportArgs {
     #[arg(default_value = "")]
     prefix: String,
     /// Export the keys that this node has, even if other members or the store have keys of other types, or cannot be
-    /// checked. With --format consul, also leave out the keys that do not suit Consul.
+    /// checked.
     #[arg(long)]
     partial: bool,
     /// Read this file instead of a node: a disk that was set aside, or the values.redb of a stopped node.
@@ -41,7 +41,7 @@ enum FileFormat {
     #[default]
     Annulus,
     /// JSON for `consul kv import`, with the prefix removed from each key. All values must be raw. Keys that
-    /// Consul would not accept are named, and the exit code is then 1.
+    /// Consul would not accept are written too, and named in a warning.
     Consul,
 }
 
@@ -58,12 +58,13 @@ impl ExportArgs {
             None => export.read_node(client).await?,
         }
 
-        ensure!(
-            export.rejected == 0,
-            "Consul would not accept {}. Pass --partial to leave such keys out. To remove a leading slash from all \
-             names, add another slash to the prefix",
-            count(export.rejected, "key")
-        );
+        if export.rejected > 0 {
+            print_stderr(&format!(
+                "warning: Consul would not accept {}, and stops an import at the first. To remove a leading slash \
+                 from all names, add another slash to the prefix",
+                count(export.rejected, "key")
+            ));
+        }
         if !is_quiet {
             let verb = if self.dry_run { "would export" } else { "exported" };
             print_stderr(&format!("{verb} {}", count(export.progress.done(), "key")));
@@ -151,12 +152,8 @@ impl<'a> Export<'a> {
         };
 
         if let Some(refusal) = key.refusal() {
-            if *partial {
-                print_stderr(&format!("{refusal}. The key was left out"));
-                return Ok(None);
-            }
             // The key is still written, because the user can edit the file or raise Consul's limit.
-            print_stderr(&refusal);
+            print_stderr(&format!("warning: {refusal}"));
             self.rejected += 1;
         }
         Ok(Some(self.consul.entry(key)))

@@ -22,7 +22,7 @@ use super::confirm::{confirm, is_interactive};
 use super::progress::{STALL_LIMIT, stall_error};
 use crate::client::{ApiResponse, Client, NodeArgs, NodeError};
 use crate::output::log::print_stderr;
-use crate::output::{Format, escape, print_text};
+use crate::output::{Format, escape, key_name, print_text};
 
 const PATH: &str = "/api/v1/migration/resolve";
 
@@ -216,7 +216,7 @@ impl Report {
 
     fn summary(&self) -> String {
         let mut text: String =
-            self.failed.iter().map(|(key, error)| format!("{}: FAILED: {error}\n", escape(key))).collect();
+            self.failed.iter().map(|(key, error)| format!("{}: FAILED: {error}\n", key_name(key))).collect();
         let changed = count(self.resolved.iter().filter(|resolution| !resolution.changes.is_empty()).count(), "key");
         text +=
             &if self.dry_run { format!("dry run: would change {changed}\n") } else { format!("changed {changed}\n") };
@@ -251,7 +251,7 @@ impl Report {
 fn describe(resolution: &Resolution, dry_run: bool) -> String {
     let [write, remove, delete] =
         if dry_run { ["would write", "would remove", "would delete"] } else { ["wrote", "removed", "deleted"] };
-    let mut text = format!("{}\n", escape(&resolution.key));
+    let mut text = format!("{}\n", key_name(&resolution.key));
     for change in &resolution.changes {
         for (verb, entries) in [(write, &change.written), (remove, &change.removed)] {
             if !entries.is_empty() {

@@ -58,13 +58,12 @@ async fn an_export_names_every_key_that_consul_would_not_accept() {
     file.push(json!({ "key": "large", "value": BASE64_STANDARD.encode(vec![b'x'; (512 << 10) + 1]) }));
     app.import(&json!(file).to_string(), INTO, 0, &["4 keys added"]);
 
-    let export = |arguments: &str, code, parts: &[&str]| {
-        let text = app.run(&format!("kv export --format consul {arguments}"), code, parts);
+    let export = |arguments: &str, parts: &[&str]| {
+        let text = app.run(&format!("kv export --format consul {arguments}"), 0, parts);
         let entries: Vec<Value> = serde_json::from_str(&text).unwrap();
         entries.iter().map(|entry| entry["key"].clone()).collect::<Vec<_>>()
     };
     let named = [r#"name "/slash""#, r#"name "url/http://web""#, r#""large" exceeds"#];
-    assert_eq!(export("annulus/kv/old", 1, &named).len(), 4);
-    assert_eq!(export("annulus/kv/old --partial", 0, &named), ["fine"]);
-    assert_eq!(export("annulus/kv/old//", 0, &[]), ["slash"]);
+    assert_eq!(export("annulus/kv/old", &named).len(), 4);
+    assert_eq!(export("annulus/kv/old//", &[]), ["slash"]);
 }

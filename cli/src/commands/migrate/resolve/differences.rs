@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::client::{ApiResponse, Client};
 use crate::commands::migrate::{PARITY, Parity, progress};
-use crate::output::escape;
+use crate::output::key_name;
 
 /// The result of one comparison.
 #[derive(Clone, Serialize)]
@@ -93,7 +93,7 @@ impl Differences {
                 Difference::NotCompared => "not compared, because the node has no codec for it".to_owned(),
                 Difference::Membership => "a ring or shard table; see `annulus migrate parity`".to_owned(),
             };
-            format!("{}: {how}\n", escape(key))
+            format!("{}: {how}\n", key_name(key))
         };
         let more =
             format!("NOT LISTED: up to {} that the node counted but did not name\n", count(unlisted, "more key"));
