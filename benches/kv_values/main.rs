@@ -1,20 +1,11 @@
 //! Compares merging, cloning, encoding and decoding a ring value with dskit.
 //!
 //! ```sh
-//! cargo bench --bench kv_values                # 30 seconds
-//! cargo bench --bench kv_values -- --before    # beside the executable in ANNULUS_VALUES_BEFORE
+//! cargo bench --bench kv_values    # 30 seconds
 //! ```
 //!
-//! | file | subject |
-//! |---|---|
-//! | `values` | the operations on a value; `interop/dskit-kv-bench -values` is the other side |
-//! | `received` | a heartbeat from the payload of a packet to the snapshot |
-//! | `reads` | reads of a hot key |
-//! | `earlier` | the comparison of those two with an earlier release |
+//! `values` has the operations on a value. `interop/dskit-kv-bench -values` is the other side.
 
-mod earlier;
-mod reads;
-mod received;
 mod values;
 
 use std::process::{Command, Stdio};
@@ -32,12 +23,6 @@ struct Options {
     /// Instances in the ring that both sides work on, with 128 tokens each.
     #[arg(long, default_value_t = 1000)]
     instances: usize,
-    /// Instead, compare heartbeats and reads with an earlier release.
-    #[arg(long)]
-    before: bool,
-    /// Prints one round of such a comparison.
-    #[arg(long, hide = true)]
-    round: bool,
     /// Number of alternating rounds.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -60,13 +45,6 @@ const ROWS: [(&str, &str); 8] = [
 
 fn main() -> Result<()> {
     let options = Options::parse();
-    if options.round {
-        return earlier::print_round();
-    }
-    if options.before {
-        return earlier::compare();
-    }
-
     let round = |_| Ok([values::measure(options.instances)?, dskit(options.instances)?]);
     let rounds = (0..options.rounds).map(round).collect::<Result<Vec<_>>>()?;
     let mut table = Table::new("kv_values", ["Operation", "Annulus", "dskit", "dskit ÷ Annulus"]);

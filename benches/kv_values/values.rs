@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 /// The number of tokens per instance.
-pub(crate) const TOKENS: usize = 128;
+const TOKENS: usize = 128;
 
 /// Times each operation on a ring with `instances` instances. Results are in nanoseconds.
 pub(crate) fn measure(instances: usize) -> Result<Value> {

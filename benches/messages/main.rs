@@ -1,8 +1,7 @@
 //! Measures `ask` between two processes beside bare TCP, ractor and kameo, and within one process beside actix.
 //!
 //! ```sh
-//! cargo bench --bench messages                # first builds interop/actors-bench
-//! cargo bench --bench messages -- --before    # beside the executable in ANNULUS_MESSAGES_BEFORE
+//! cargo bench --bench messages    # first builds interop/actors-bench
 //! ```
 
 mod actor;
@@ -19,7 +18,6 @@ fn main() -> Result<()> {
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["annulus"] => actix::System::new().block_on(remote::serve()),
         ["annulus", seed] => remote::call(seed),
-        _ if arguments.iter().any(|argument| argument == "--before") => remote::compare_with_release(),
         _ => {
             actix::System::new().block_on(async { actix::spawn(local::compare()).await })??;
             remote::compare()

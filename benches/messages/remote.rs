@@ -45,32 +45,20 @@ pub(crate) fn compare() -> Result<()> {
         Side { title: "`ractor_cluster`", program: &peers, name: "ractor" },
         Side { title: "kameo, which encrypts", program: &peers, name: "kameo" },
     ];
-    print_table("messages", &sides, ROUNDS)
-}
-
-/// Compares with this benchmark as release 0.1.3 builds it. Small differences need more rounds.
-pub(crate) fn compare_with_release() -> Result<()> {
-    let own = std::env::current_exe()?;
-    let before = std::env::var("ANNULUS_MESSAGES_BEFORE")
-        .context("set ANNULUS_MESSAGES_BEFORE to this benchmark's executable from release 0.1.3")?;
-    let sides = [
-        Side { title: "Annulus", program: &own, name: "annulus" },
-        Side { title: "Release 0.1.3", program: Path::new(&before), name: "annulus" },
-    ];
-    print_table("ask", &sides, 3 * ROUNDS)
+    print_table(&sides)
 }
 
 /// Measures the sides in turns, and compares the first with each.
-fn print_table(table_name: &str, sides: &[Side<'_>], rounds: usize) -> Result<()> {
+fn print_table(sides: &[Side<'_>]) -> Result<()> {
     let mut results = vec![Vec::new(); sides.len()];
-    for _ in 0..rounds {
+    for _ in 0..ROUNDS {
         for (side, results) in sides.iter().zip(&mut results) {
             results.push(round(side.program, side.name).with_context(|| side.title.to_owned())?);
         }
     }
 
     let heads = ["Echo", "Calls/s, 64 in flight", "Annulus ÷ this", "Median latency, 1 in flight", "Annulus ÷ this"];
-    let mut table = Table::new(table_name, heads);
+    let mut table = Table::new("messages", heads);
     let figures = |results: &[Value]| ["rate", "latency"].map(|field| Samples::field(results, field));
     let [our_rate, our_latency] = figures(&results[0]);
     for (side, results) in sides.iter().zip(&results) {
@@ -80,7 +68,7 @@ fn print_table(table_name: &str, sides: &[Side<'_>], rounds: usize) -> Result<()
     for side in sides {
         table.headline_cell(&format!("call-{}", side.name), side.title, "Median latency, 1 in flight");
     }
-    table.print(&format!("Median (range) of {rounds} rounds"));
+    table.print(&format!("Median (range) of {ROUNDS} rounds"));
     Ok(())
 }
 

@@ -3,7 +3,6 @@
 //! ```sh
 //! cargo bench --bench durable                    # eight minutes; needs Consul; TMPDIR selects the disk
 //! cargo bench --bench durable -- file-size       # takes minutes, but needs no quiet machine
-//! cargo bench --bench durable -- before          # beside the program in ANNULUS_VERSION_BEFORE
 //! ```
 //!
 //! | file | subject |
@@ -11,7 +10,7 @@
 //! | `client` | the HTTP client for both stores |
 //! | `confirmed` | the rate and latency of writes that two disks confirm, also of large values |
 //! | `cold_start` | the time to start after all processes were killed, and the memory per key |
-//! | `unconfirmed` | the cost of the disk for writes that do not wait for it, and their cost in release 0.1.3 |
+//! | `unconfirmed` | the cost of the disk for writes that do not wait for it |
 //! | `large_map` | a confirmed change of one entry, in a small and a large map |
 //! | `file_size` | the size of the file after many overwrites |
 
@@ -74,7 +73,6 @@ enum Part {
     Unconfirmed,
     LargeMap,
     FileSize,
-    Before,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -89,7 +87,6 @@ async fn main() -> Result<()> {
             Part::Unconfirmed => unconfirmed::report(&options).await?,
             Part::LargeMap => large_map::report(&options).await?,
             Part::FileSize => file_size::report(&options).await?,
-            Part::Before => unconfirmed::compare_with_release(&options).await?,
         }
         eprintln!("{part:?} took {:.0?}", begun.elapsed());
     }

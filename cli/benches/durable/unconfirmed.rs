@@ -1,15 +1,13 @@
 //! Measures writes that wait for no disk, with and without `memberlist.durable`.
 
-use std::process::Command;
 use std::time::Duration;
 
-use annulus_testkit::child_process::clean_command;
 use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::cluster::disk_fleet::DiskFleet;
 use annulus_testkit::measure::process_stats::Process;
 use annulus_testkit::measure::samples::Samples;
 use annulus_testkit::measure::table::Table;
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 
 use crate::client::{Client, Writes, keys_for};
 use crate::{IN_FLIGHT, NODES, Options};
@@ -24,11 +22,11 @@ struct Round {
     cpu_seconds: f64,
 }
 
-async fn measure(program: &dyn Fn() -> Command, durable: bool, options: &Options) -> Result<Round> {
+async fn measure(durable: bool, options: &Options) -> Result<Round> {
     let mut fleet = DiskFleet::new(NODES);
     fleet.durable = durable;
     for number in 0..NODES {
-        fleet.spawn(number, program());
+        fleet.spawn(number, annulus_command());
     }
     fleet.ready().await;
     let client = Client::annulus(fleet.agent(0));
@@ -45,28 +43,12 @@ pub(crate) async fn report(options: &Options) -> Result<()> {
     let mut with_disk = Vec::new();
     let mut without = Vec::new();
     for _ in 0..options.rounds {
-        with_disk.push(measure(&annulus_command, true, options).await?);
-        without.push(measure(&annulus_command, false, options).await?);
+        with_disk.push(measure(true, options).await?);
+        without.push(measure(false, options).await?);
     }
 
     let mut table = Table::new("durable-unconfirmed", ["Unconfirmed writes", "With a disk", "Without", "Ratio"]);
     add_rows(&mut table, &with_disk, &without);
-    table.print(&options.method());
-    Ok(())
-}
-
-pub(crate) async fn compare_with_release(options: &Options) -> Result<()> {
-    let before = std::env::var("ANNULUS_VERSION_BEFORE").context("set ANNULUS_VERSION_BEFORE to annulus 0.1.3")?;
-    let earlier_command = || clean_command(&before);
-    let mut own = Vec::new();
-    let mut earlier = Vec::new();
-    for _ in 0..options.rounds {
-        own.push(measure(&annulus_command, true, options).await?);
-        earlier.push(measure(&earlier_command, true, options).await?);
-    }
-
-    let mut table = Table::new("puts", ["Unconfirmed writes with a disk", "This release", "0.1.3", "Ratio"]);
-    add_rows(&mut table, &own, &earlier);
     table.print(&options.method());
     Ok(())
 }
