@@ -44,7 +44,7 @@
 // | `validate/addresses.rs` | checks for unreachable addresses |
 // | `builder.rs` | building a `Config` in code |
 // | `runtime/` | the runtime files and the cache of the last good configuration |
-// | `state_file.rs` | crash-safe state files |
+// | `state_file.rs` | crash-safe state files, and marks on a full volume |
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,6 +1,7 @@
 //! The disk actor, which runs the gossip store's reads and writes of `values.redb` off the node's thread.
 
 pub(crate) mod backend;
+mod failed_sync;
 pub(crate) mod file;
 mod identity;
 pub(crate) mod opening;

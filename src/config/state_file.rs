@@ -1,11 +1,17 @@
 //! State files that survive a restart. They are replaced atomically, and set aside if they cannot be updated.
 //!
 //! If an update fails, the old file is stale and the next start would trust it. A full disk rejects new files but still
-//! allows a rename or removal, so a stale file can be moved out of the way.
+//! allows a rename or at least a removal, so a stale file can be moved out of the way.
+
+mod directory;
+mod sentinel;
 
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+
+pub(crate) use self::directory::{Directory, Native};
+pub(crate) use self::sentinel::Sentinel;
 
 /// Writes a temporary file, syncs it and renames it. Readers see either the old or the new file, even after a crash.
 ///
@@ -21,7 +27,16 @@ pub(crate) fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
     }
     // Failing to remove an outdated copy is harmless, because the new file takes precedence.
     let _ = fs::remove_file(aside(file));
-    sync_directory(file)
+    Native.sync_names(file)
+}
+
+/// Like [`replace`], for a file whose absence looks like a first start. Prepares a [`Sentinel`], so that
+/// [`was_set_aside`] also recognises a file that had to be deleted.
+pub(crate) fn replace_guarded(file: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace(file, bytes)?;
+    // The file is saved either way.
+    let _ = sentinel(file).arm(&Native);
+    Ok(())
 }
 
 fn write(temporary: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -29,17 +44,6 @@ fn write(temporary: &Path, bytes: &[u8]) -> io::Result<()> {
     out.write_all(bytes)?;
     // Sync the content, then rename, then sync the directory. In any other order a crash could leave an empty file.
     out.sync_all()
-}
-
-/// Makes the creation or renaming of `file` survive a power cut.
-pub(crate) fn sync_directory(file: &Path) -> io::Result<()> {
-    match file.parent() {
-        Some(directory) if cfg!(unix) => {
-            let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
-            fs::File::open(directory)?.sync_all()
-        }
-        _ => Ok(()),
-    }
 }
 
 /// Moves a stale file out of the way, so that the next start does not use it.
@@ -51,6 +55,7 @@ pub(crate) fn set_aside(file: &Path) -> io::Result<()> {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => fs::remove_file(file)
+            .inspect(|()| _ = sentinel(file).trip(&Native))
             .or_else(|_| fs::OpenOptions::new().write(true).truncate(true).open(file).map(drop))
             .map_err(|_| error),
     }
@@ -76,7 +81,11 @@ pub(crate) fn keep_unreadable(file: &Path) -> io::Result<Option<PathBuf>> {
 
 /// Returns `true` if the file is missing because it was set aside.
 pub(crate) fn was_set_aside(file: &Path) -> bool {
-    !file.exists() && aside(file).exists()
+    !file.exists() && (aside(file).is_file() || sentinel(file).is_tripped().unwrap_or(false))
+}
+
+fn sentinel(file: &Path) -> Sentinel {
+    Sentinel::at(with_suffix(file, ".saved"))
 }
 
 /// Returns the path that a stale file is renamed to.
@@ -118,6 +127,21 @@ mod tests {
         replace(&file, b"three").unwrap();
         assert!(!was_set_aside(&file));
         assert_eq!(names(directory.path()), ["state.yaml"]);
+    }
+
+    #[test]
+    fn a_guarded_file_that_cannot_be_renamed_is_deleted_and_counts_as_set_aside() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("tokens");
+        // A file cannot be renamed to the name of a directory.
+        fs::create_dir(aside(&file)).unwrap();
+        replace_guarded(&file, b"one").unwrap();
+        set_aside(&file).unwrap();
+        assert!(was_set_aside(&file));
+
+        replace_guarded(&file, b"two").unwrap();
+        fs::remove_file(&file).unwrap();
+        assert!(!was_set_aside(&file), "an operator has deleted the file");
     }
 
     #[cfg(target_os = "linux")]

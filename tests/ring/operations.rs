@@ -148,6 +148,26 @@ fn restart(cluster: &mut Cluster, number: usize) {
 }
 
 #[test]
+fn an_outdated_read_only_file_that_cannot_be_renamed_is_reported_after_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().display().to_string();
+    let mut cluster =
+        Cluster::builder(1).configure(move |_, config| config.node.data_dir.clone_from(&data_dir)).start();
+    let set = |wanted| cluster.run(cluster.node(0).ring(RING).unwrap().set_read_only(wanted)).unwrap();
+    set(true);
+    set(false);
+
+    // Directories in place of the new files leave only deleting, as a full btrfs does.
+    for suffix in ["tmp", "outdated"] {
+        std::fs::create_dir(directory.path().join(format!("ring.read-only.{suffix}"))).unwrap();
+    }
+    set(true);
+    cluster.until("the outdated file is deleted", || !directory.path().join("ring.read-only").exists());
+    restart(&mut cluster, 0);
+    assert!(problem(cluster.node(0), "read_only_file_not_used").is_some());
+}
+
+#[test]
 fn read_only_survives_a_restart_with_a_tokens_file_or_a_data_directory() {
     type Place = fn(&Path, &mut Config);
     let places: [(&str, Place); 2] = [

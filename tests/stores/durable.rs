@@ -22,7 +22,7 @@ use annulus::kv::{Kv, LwwMap};
 use annulus::node::{Concern, NotOnDisks};
 use annulus::testing::Cluster;
 use annulus_testkit::cluster::disk_fleet::keys_in;
-use annulus_testkit::faults::device::SimulatedDevice;
+use annulus_testkit::faults::device::{FileSystem, SimulatedDevice};
 use tempfile::TempDir;
 
 type Map = LwwMap<u32>;
@@ -54,6 +54,11 @@ impl Deref for Fleet {
 impl Fleet {
     fn new(nodes: usize) -> Self {
         Self::with(nodes, |_, _| ())
+    }
+
+    /// Returns a fleet whose node 0 has this file system.
+    fn on_file_system(file_system: FileSystem, nodes: usize) -> Self {
+        Self::on(SimulatedDevice::with(file_system, 0), nodes, |_, _| ())
     }
 
     fn with(nodes: usize, configure: Configure) -> Self {

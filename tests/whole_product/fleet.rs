@@ -10,7 +10,7 @@ use annulus::config::{ByteSize, Config, ReadyWithoutSeeds, StoreKind, StoreName}
 use annulus::testing::{Cluster, MemoryBackend, RING};
 use annulus::{Node, Operation};
 use annulus_testkit::cluster::runtime_file::{RuntimeFile, WIRED};
-use annulus_testkit::faults::device::SimulatedDevice;
+use annulus_testkit::faults::device::{FileSystem, SimulatedDevice};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -199,7 +199,8 @@ impl Fleet {
             let builder = builder.backend("gamma", gamma.clone()).backend("delta", delta.clone());
             values::register(builder).backend("alpha", alpha).backend("beta", beta)
         });
-        let device = SimulatedDevice::new(setup.seed);
+        // Each pair of stores recurs every six seeds, and must meet every file system.
+        let device = SimulatedDevice::with(FileSystem::of_seed(setup.seed + setup.seed / 6), setup.seed);
         let shared = device.clone();
         let mut cluster = builder.devices(move |_| shared.clone()).without_sockets().start();
         // Quick changes through different nodes miss each other.

@@ -53,8 +53,11 @@ async fn moves(store: &str, settings: &[String]) {
     for file in cluster.kept() {
         // The agents still run, so the list can include the temporary copy of a file that is being replaced.
         let file = file.trim_end_matches(".tmp");
-        let lock = file.ends_with(".lock") || file == "ingester.tokens";
-        assert!(lock || page.contains(file), "docs/reference/formats.md does not say what becomes of {file}");
+        let is_listed_by_pattern = file.ends_with(".lock") || file.starts_with("ingester.tokens");
+        assert!(
+            is_listed_by_pattern || page.contains(file),
+            "docs/reference/formats.md does not say what becomes of {file}"
+        );
     }
 }
 

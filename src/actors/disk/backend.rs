@@ -1,15 +1,16 @@
 //! The two ways in which the database accesses its file.
 
-use std::fs::{self, File, TryLockError};
-use std::io;
-use std::path::{Path, PathBuf};
+use std::fs::{File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
-use crate::config::state_file;
+use super::failed_sync::FailedSync;
+use crate::config::state_file::{Directory, Native};
 use crate::env::Env;
 use crate::env::device::Device;
 
@@ -25,43 +26,32 @@ impl Device for Local {
         if self.syncs { file.sync_data() } else { Ok(()) }
     }
 
+    fn create(&self, file: &Path) -> io::Result<()> {
+        Native.ensure_present(file)
+    }
+
     fn sync_directory(&self, file: &Path) -> io::Result<()> {
-        if self.syncs { state_file::sync_directory(file) } else { Ok(()) }
+        if self.syncs { Native.try_sync(file) } else { Ok(()) }
+    }
+}
+
+impl Directory for dyn Device + '_ {
+    fn ensure_present(&self, file: &Path) -> io::Result<()> {
+        self.create(file)
+    }
+
+    fn ensure_absent(&self, file: &Path) -> io::Result<()> {
+        if file.try_exists()? { self.remove(file) } else { Ok(()) }
+    }
+
+    fn try_sync(&self, file: &Path) -> io::Result<()> {
+        self.sync_directory(file)
     }
 }
 
 pub(crate) fn device_of(env: &Env) -> Arc<dyn Device> {
     let simulated = env.simulated_device().and_then(|device| device.get().cloned());
     simulated.unwrap_or_else(|| Arc::new(Local { syncs: !env.is_simulated() }))
-}
-
-/// Remembers that a sync has failed, also for the next process. Linux then serves pages from its cache that it will
-/// never write. The marker file needs no sync, because it matters only as long as that cache lasts.
-#[derive(Debug)]
-pub(super) struct FailedSync {
-    marker: PathBuf,
-    is_set: AtomicBool,
-}
-
-impl FailedSync {
-    pub(super) fn of(file: &Path) -> Self {
-        Self { marker: file.with_extension("unsynced"), is_set: AtomicBool::new(false) }
-    }
-
-    /// Records the failure. Repeat this, because the disk may not take the marker yet.
-    pub(super) fn set(&self) {
-        self.is_set.store(true, Ordering::Relaxed);
-        let _ = File::create(&self.marker);
-    }
-
-    pub(super) fn is_set(&self) -> io::Result<bool> {
-        Ok(self.is_set.load(Ordering::Relaxed) || self.marker.try_exists()?)
-    }
-
-    pub(super) fn clear(&self) -> io::Result<()> {
-        self.is_set.store(false, Ordering::Relaxed);
-        fs::remove_file(&self.marker).or_else(|error| if self.marker.try_exists()? { Err(error) } else { Ok(()) })
-    }
 }
 
 /// Writes to the file, and holds its lock.
@@ -98,7 +88,9 @@ impl StorageBackend for Writable {
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        self.change(|device, file| device.sync(file).inspect_err(|_| self.failed_sync.iter().for_each(|it| it.set())))
+        self.change(|device, file| {
+            device.sync(file).inspect_err(|_| self.failed_sync.iter().for_each(|failed| failed.set(device)))
+        })
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
@@ -119,33 +111,37 @@ pub(super) fn locked(attempt: Result<(), TryLockError>) -> io::Result<()> {
     }
 }
 
-/// Reads from a file, with zeros beyond its end. Release 0.1.3 can leave a file whose unfinished commit refers to pages
-/// there. Their checksums then fail, and the database returns to the commit before.
-pub(super) fn read_at(file: &File, mut offset: u64, mut out: &mut [u8]) -> io::Result<()> {
-    while !out.is_empty() {
-        match read_some(file, offset, out) {
-            Ok(0) => break,
-            Ok(len) => {
-                out = &mut out[len..];
-                offset += len as u64;
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
+/// A read beyond the end of the file. The database requires an error for it.
+#[derive(Debug, thiserror::Error)]
+#[error("it is truncated before byte {end}")]
+pub(super) struct PastEnd {
+    /// The length that the read needs.
+    pub(super) end: u64,
+}
+
+impl From<PastEnd> for io::Error {
+    fn from(error: PastEnd) -> Self {
+        Self::new(ErrorKind::UnexpectedEof, error)
     }
-    out.fill(0);
-    Ok(())
+}
+
+/// Fills `out` from a file, or fails with [`PastEnd`].
+pub(super) fn read_at(file: &File, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    read_exact_at(file, offset, out).map_err(|error| match error.kind() {
+        ErrorKind::UnexpectedEof => PastEnd { end: offset.saturating_add(out.len() as u64) }.into(),
+        _ => error,
+    })
 }
 
 #[cfg(unix)]
-fn read_some(file: &File, offset: u64, out: &mut [u8]) -> io::Result<usize> {
-    std::os::unix::fs::FileExt::read_at(file, out, offset)
+fn read_exact_at(file: &File, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    std::os::unix::fs::FileExt::read_exact_at(file, out, offset)
 }
 
 #[cfg(not(unix))]
-fn read_some(mut file: &File, offset: u64, out: &mut [u8]) -> io::Result<usize> {
+fn read_exact_at(mut file: &File, offset: u64, out: &mut [u8]) -> io::Result<()> {
     io::Seek::seek(&mut file, io::SeekFrom::Start(offset))?;
-    io::Read::read(&mut file, out)
+    io::Read::read_exact(&mut file, out)
 }
 
 /// Keeps all writes in memory. After a crash, the database must recover before it can be read, also on a disk that is
@@ -186,6 +182,9 @@ impl StorageBackend for ReadOnly {
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let overlay = &mut *self.0.lock();
         let end = offset.saturating_add(out.len() as u64);
+        if end > overlay.len {
+            return Err(io::Error::from(PastEnd { end }).into());
+        }
         let (from_file, rest) = out.split_at_mut(overlay.file_len.min(end).saturating_sub(offset) as usize);
         read_at(&overlay.file, offset, from_file)?;
         rest.fill(0);
@@ -214,7 +213,48 @@ impl StorageBackend for ReadOnly {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.0.lock().writes.push(Write { offset, data: data.to_vec() });
+        let overlay = &mut *self.0.lock();
+        overlay.len = overlay.len.max(offset + data.len() as u64);
+        overlay.writes.push(Write { offset, data: data.to_vec() });
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::io::Write as _;
+
+    use super::*;
+
+    fn file_with(content: &[u8]) -> Arc<File> {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(content).unwrap();
+        Arc::new(file)
+    }
+
+    fn read(backend: &dyn StorageBackend, offset: u64, len: usize) -> Option<Vec<u8>> {
+        let mut out = vec![0xff; len];
+        backend.read(offset, &mut out).ok().map(|()| out)
+    }
+
+    #[test]
+    fn both_backends_refuse_reads_past_the_end_and_grow_with_zeros() {
+        let device = Arc::new(Local { syncs: false });
+        let writable = Writable { file: file_with(b"abcd"), device, failed_sync: None, is_abandoned: Arc::default() };
+        let read_only = ReadOnly::new(file_with(b"abcd")).unwrap();
+        for backend in [&writable as &dyn StorageBackend, &read_only] {
+            assert_eq!(read(backend, 2, 2).unwrap(), b"cd");
+            assert_eq!(read(backend, 2, 3), None);
+            assert_eq!(read(backend, 9, 1), None);
+
+            backend.set_len(2).unwrap();
+            assert_eq!(read(backend, 0, 3), None);
+            backend.set_len(4).unwrap();
+            backend.write(5, b"e").unwrap();
+            assert_eq!(read(backend, 0, 6).unwrap(), b"ab\0\0\0e");
+            assert_eq!(backend.len().unwrap(), 6);
+        }
     }
 }

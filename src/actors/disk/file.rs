@@ -11,11 +11,13 @@ use annulus_core::clock::Now;
 use annulus_core::kv::gossip::durability::{Batch, Outcome, Task};
 use redb::{Database, Error};
 
-use super::backend::{FailedSync, Writable, locked, read_at};
+use super::backend::{Writable, locked, read_at};
+use super::failed_sync::FailedSync;
 use super::identity::{Fingerprint, Identity};
 use super::opening::{builder, guarded, is_damage, open_checked, open_read_only};
 use super::tables;
 use super::trace::Trace;
+use crate::config::state_file::Directory as _;
 use crate::env::device::Device;
 
 /// The unit in which a file is copied. Blocks of zeros are skipped.
@@ -74,7 +76,7 @@ impl ValueFile {
         self.abandon();
         self.size.store(fs::metadata(&self.path).map_or(0, |metadata| metadata.len()), Ordering::Relaxed);
         if self.failed_sync.is_set().unwrap_or(false) {
-            self.failed_sync.set();
+            self.failed_sync.set(&*self.device);
         }
         if self.is_replaced() {
             // The next start loads a file that may lack confirmed changes.
@@ -116,6 +118,8 @@ impl ValueFile {
             }
             Task::Write(batch) => {
                 self.with_database(true, &|file, database| file.write(database, batch).map(|()| Outcome::Written))?;
+                // The volume may have been full when the file was opened.
+                self.failed_sync.arm(&*self.device);
                 if !batch.records.is_empty() {
                     // The batch is safe either way, and the next one tries again.
                     let _ = self.trace.clear(&*self.device);
@@ -199,14 +203,16 @@ impl ValueFile {
             self.renew()?;
         }
         let file = self.open_file(true)?;
-        locked(file.try_lock())?;
-        // An earlier process may have ended between a rename and this sync.
-        self.device.sync_directory(&self.path)?;
-
-        let backend = self.backend(&file, Some(self.failed_sync.clone()));
-        let is_abandoned = Some(backend.is_abandoned.clone());
-        let database = open_checked(&file, backend)?;
-        Ok(Open { database, file, is_abandoned })
+        let is_abandoned = Arc::new(AtomicBool::new(false));
+        let database = open_checked(|| {
+            locked(file.try_lock())?;
+            self.failed_sync.arm(&*self.device);
+            // An earlier process may have ended between a rename and this sync.
+            self.device.sync_names(&self.path)?;
+            let failed_sync = Some(self.failed_sync.clone());
+            Ok(Writable { failed_sync, is_abandoned: is_abandoned.clone(), ..self.backend(&file) })
+        })?;
+        Ok(Open { database, file, is_abandoned: Some(is_abandoned) })
     }
 
     fn open_file(&mut self, is_writable: bool) -> io::Result<Arc<File>> {
@@ -222,7 +228,7 @@ impl ValueFile {
                 self.new_database(|copy| tables::copy(database, copy, replaced))?;
                 self.device.rename(&self.temporary(), &path)?;
             }
-            self.device.sync_directory(&path)?;
+            self.device.sync_names(&path)?;
         }
         tables::write(database, batch)?;
 
@@ -256,7 +262,7 @@ impl ValueFile {
     /// Creates a database under the temporary name, so that a crash leaves no file that looks damaged.
     fn new_database(&self, fill: impl FnOnce(&Database) -> Result<(), Error>) -> Result<Arc<File>, Error> {
         self.new_file(|file| {
-            let database = builder().create_with_backend(self.backend(file, None))?;
+            let database = builder().create_with_backend(self.backend(file))?;
             fill(&database)?;
             Ok(database.close()?)
         })
@@ -279,7 +285,7 @@ impl ValueFile {
     fn create_directory(&self, directory: &Path) -> io::Result<()> {
         fs::create_dir_all(directory)?;
         // Any of the directories may be new. Those that this node may not open are not.
-        directory.ancestors().for_each(|ancestor| _ = self.device.sync_directory(ancestor));
+        directory.ancestors().for_each(|ancestor| _ = self.device.sync_names(ancestor));
         Ok(())
     }
 
@@ -288,15 +294,15 @@ impl ValueFile {
         self.check_path()?;
         self.device.rename(&self.temporary(), &self.path)?;
         self.expected = Expected::File(Identity::of(&file.metadata()?));
-        self.device.sync_directory(&self.path)?;
-        Ok(self.failed_sync.clear()?)
+        self.device.sync_names(&self.path)?;
+        Ok(self.failed_sync.clear(&*self.device)?)
     }
 
     fn temporary(&self) -> PathBuf {
         self.path.with_extension("tmp")
     }
 
-    fn backend(&self, file: &Arc<File>, failed_sync: Option<Arc<FailedSync>>) -> Writable {
-        Writable { file: file.clone(), device: self.device.clone(), failed_sync, is_abandoned: Arc::default() }
+    fn backend(&self, file: &Arc<File>) -> Writable {
+        Writable { file: file.clone(), device: self.device.clone(), failed_sync: None, is_abandoned: Arc::default() }
     }
 }

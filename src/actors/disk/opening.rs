@@ -9,7 +9,7 @@ use std::sync::Arc;
 use annulus_core::kv::pair::KeyValuePair;
 use redb::{Builder, Database, Error, StorageBackend};
 
-use super::backend::ReadOnly;
+use super::backend::{PastEnd, ReadOnly};
 use super::tables;
 
 /// The size of the database's cache, in bytes. Reads are served from the gossip store, and the operating system caches
@@ -22,17 +22,38 @@ pub(super) fn builder() -> Builder {
     builder
 }
 
-/// Opens an existing database, and verifies all its checksums.
-pub(super) fn open_checked(file: &File, backend: impl StorageBackend) -> Result<Database, Error> {
-    if file.metadata()?.len() == 0 {
-        return Err(Error::Corrupted("it is empty".to_owned()));
+/// Opens an existing database, and verifies all its checksums. Each attempt consumes a backend.
+///
+/// Release 0.1.3 can leave a file whose unfinished commit refers to pages beyond its end. Such a file is extended with
+/// zeros. The checksums of those pages then fail, and the database returns to the commit before.
+pub(super) fn open_checked<B: StorageBackend>(new_backend: impl Fn() -> io::Result<B>) -> Result<Database, Error> {
+    let mut needed_len = 0;
+    loop {
+        let backend = new_backend()?;
+        let len = backend.len()?;
+        if len == 0 {
+            return Err(Error::Corrupted("it is empty".to_owned()));
+        }
+        if len < needed_len {
+            backend.set_len(needed_len)?;
+        }
+
+        let opened = builder().set_check_integrity_on_open(true).create_with_backend(backend).map_err(Error::from);
+        match opened.as_ref().err().and_then(end_of_failed_read) {
+            Some(end) if end > needed_len => needed_len = end,
+            _ => return opened,
+        }
     }
-    Ok(builder().set_check_integrity_on_open(true).create_with_backend(backend)?)
+}
+
+fn end_of_failed_read(error: &Error) -> Option<u64> {
+    let Error::Io(error) = error else { return None };
+    Some(error.get_ref()?.downcast_ref::<PastEnd>()?.end)
 }
 
 /// Like [`open_checked`], without changing the file.
 pub(super) fn open_read_only(file: &Arc<File>) -> Result<Database, Error> {
-    open_checked(file, ReadOnly::new(file.clone())?)
+    open_checked(|| ReadOnly::new(file.clone()))
 }
 
 /// The database may panic on a damaged file.

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, Recipient, WrapFuture};
-use annulus_core::kv::gossip::durability::{Disk, DiskStatus, DoubtProblem, Outcome, Owner, Primary, Task};
+use annulus_core::kv::gossip::durability::{Disk, DiskStatus, DoubtProblem, Outcome, Owner, Primary, Task, Unsaved};
 use annulus_core::swim::Durable;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -27,8 +27,8 @@ pub(crate) struct DiskLink {
     pub(crate) path: PathBuf,
     /// The length of the file.
     pub(crate) size: Arc<AtomicU64>,
-    /// When the previous process last had changes that it could not save, in Unix milliseconds.
-    pub(crate) unsaved_at: Option<i64>,
+    /// The previous process's trace of changes that it could not save.
+    pub(crate) unsaved: Option<Unsaved>,
     pub(crate) tasks: Recipient<DiskTask>,
     /// Requests to the gossip actor.
     pub(crate) saves: Outbox<SaveKey>,
@@ -46,8 +46,8 @@ impl DiskLink {
         let node = Durable::new(&self.owner.node).node;
         let mut disk = Disk::new(shared.now(), self.owner.clone(), node, shared.events.env().rng().random());
         disk.file = self.path.display().to_string();
-        if let Some(unix_millis) = self.unsaved_at {
-            disk.found_unsaved(unix_millis);
+        if let Some(unsaved) = self.unsaved {
+            disk.found_unsaved(unsaved);
         }
         disk
     }

@@ -22,7 +22,7 @@ pub(super) fn start_disk(spawner: &Spawner, config: &Config, env: &Env, gossip: 
     let file = ValueFile::new(path.clone(), device_of(env));
     let primary = if config.kv.store_name() == StoreKind::Memberlist { Primary::Gossip } else { Primary::Central };
     DiskLink {
-        unsaved_at: Trace::of(&path).read(),
+        unsaved: Trace::of(&path).read(env.now()),
         path,
         size: file.size.clone(),
         tasks: spawner.spawn("disk", DiskActor::new(env.clone(), file)).recipient(),

@@ -10,6 +10,7 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::SystemTime;
 
 use annulus::testing::Device;
 use rand::rngs::StdRng;
@@ -22,6 +23,28 @@ const PAGE: u64 = 4096;
 /// The unit that the device writes atomically.
 const SECTOR: usize = 512;
 
+const EINVAL: i32 = 22;
+
+/// The ways in which file systems differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileSystem {
+    /// Like ext4. A full volume refuses only writes that need a new page.
+    InPlace,
+    /// Like btrfs. A full volume refuses every change except deleting a file.
+    CopyOnWrite,
+    /// Like a virtual machine's shared folder. Names are durable at once, and a directory's sync fails with `EINVAL`.
+    SharedFolder,
+}
+
+impl FileSystem {
+    pub const ALL: [Self; 3] = [Self::InPlace, Self::CopyOnWrite, Self::SharedFolder];
+
+    /// Returns each file system in turn for consecutive seeds.
+    pub fn of_seed(seed: u64) -> Self {
+        Self::ALL[seed as usize % Self::ALL.len()]
+    }
+}
+
 /// See the [module](self).
 #[derive(Debug)]
 pub struct SimulatedDevice(Mutex<State>);
@@ -31,13 +54,16 @@ struct State {
     rng: StdRng,
     /// By inode.
     files: BTreeMap<u64, Tracked>,
-    /// The renames since the last sync of the directory.
-    renames: Vec<Rename>,
+    file_system: FileSystem,
+    /// The changes of names since the last sync of their directory.
+    names: Vec<NameChange>,
     /// The number of operations after which the power fails.
     power_for: Option<u32>,
     /// The number of syncs of files that succeed before one fails.
     syncs_until_failure: Option<u32>,
     is_full: bool,
+    /// Whether the device is full after the failed sync.
+    fills_at_failure: bool,
     ignores_syncs: bool,
     refused_writes: u64,
 }
@@ -62,11 +88,21 @@ struct Page {
 }
 
 #[derive(Debug)]
-struct Rename {
-    from: PathBuf,
-    to: PathBuf,
-    /// The inode that had the name `to`.
-    replaced: Option<u64>,
+struct NameChange {
+    /// The name that was created, removed or given to another file.
+    path: PathBuf,
+    kind: NameChangeKind,
+}
+
+#[derive(Debug)]
+enum NameChangeKind {
+    Created,
+    Removed,
+    Renamed {
+        from: PathBuf,
+        /// The inode that had the name before.
+        replaced: Option<u64>,
+    },
 }
 
 impl Tracked {
@@ -113,6 +149,21 @@ impl State {
         Ok(())
     }
 
+    /// Starts a change that needs room only on a copy-on-write file system.
+    fn begin_change(&mut self) -> io::Result<()> {
+        self.use_power()?;
+        if self.is_full && self.file_system == FileSystem::CopyOnWrite {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, path: &Path, kind: NameChangeKind) {
+        if self.file_system != FileSystem::SharedFolder {
+            self.names.push(NameChange { path: path.to_owned(), kind });
+        }
+    }
+
     /// Returns the file's state. Content from before the first call counts as synced.
     fn track(&mut self, file: &File) -> &mut Tracked {
         let number = self.files.len();
@@ -126,13 +177,19 @@ impl State {
 
 impl SimulatedDevice {
     pub fn new(seed: u64) -> Arc<Self> {
+        Self::with(FileSystem::InPlace, seed)
+    }
+
+    pub fn with(file_system: FileSystem, seed: u64) -> Arc<Self> {
         Arc::new(Self(Mutex::new(State {
             rng: StdRng::seed_from_u64(seed),
             files: BTreeMap::new(),
-            renames: Vec::new(),
+            file_system,
+            names: Vec::new(),
             power_for: None,
             syncs_until_failure: None,
             is_full: false,
+            fills_at_failure: false,
             ignores_syncs: false,
             refused_writes: 0,
         })))
@@ -145,6 +202,11 @@ impl SimulatedDevice {
     /// Cuts the power after this many further operations.
     pub fn cut_power_after(&self, operations: u32) {
         self.state().power_for = Some(operations);
+    }
+
+    /// Changes the behaviour from now on. A real volume does that when it runs out of room for metadata.
+    pub fn set_file_system(&self, file_system: FileSystem) {
+        self.state().file_system = file_system;
     }
 
     pub fn has_power(&self) -> bool {
@@ -162,11 +224,17 @@ impl SimulatedDevice {
             tracked.file.write_all_at(&tracked.platter, 0).unwrap();
         }
 
-        let kept = state.rng.random_range(0..=state.renames.len());
-        for rename in state.renames.drain(..).skip(kept).rev() {
-            fs::rename(&rename.to, &rename.from).unwrap();
-            if let Some(inode) = rename.replaced {
-                fs::write(&rename.to, &state.files[&inode].platter).unwrap();
+        let kept = state.rng.random_range(0..=state.names.len());
+        for NameChange { path, kind } in state.names.drain(..).skip(kept).rev() {
+            match kind {
+                NameChangeKind::Created => fs::remove_file(path).unwrap(),
+                NameChangeKind::Removed => fs::write(path, "").unwrap(),
+                NameChangeKind::Renamed { from, replaced } => {
+                    fs::rename(&path, from).unwrap();
+                    if let Some(inode) = replaced {
+                        fs::write(path, &state.files[&inode].platter).unwrap();
+                    }
+                }
             }
         }
         state.files.clear();
@@ -179,9 +247,15 @@ impl SimulatedDevice {
         self.state().syncs_until_failure = Some(syncs);
     }
 
-    /// While the device is full, a write stops at the first page that is all zeros.
+    /// While the device is full, a write stops at the first page that is all zeros. See also [`FileSystem`].
     pub fn set_full(&self, is_full: bool) {
         self.state().is_full = is_full;
+    }
+
+    /// Fails the next sync, and is full from then on. A file system that allocates pages late finds out only then.
+    pub fn fill_at_next_sync(&self) {
+        self.fail_sync_after(0);
+        self.state().fills_at_failure = true;
     }
 
     /// Returns the number of writes that found the device full.
@@ -198,7 +272,7 @@ impl SimulatedDevice {
     pub fn has_unsynced_data(&self) -> bool {
         let state = self.state();
         let is_named = |tracked: &&Tracked| tracked.file.metadata().unwrap().nlink() > 0;
-        !state.renames.is_empty() || state.files.values().filter(is_named).any(|tracked| !tracked.dirty.is_empty())
+        !state.names.is_empty() || state.files.values().filter(is_named).any(|tracked| !tracked.dirty.is_empty())
     }
 }
 
@@ -220,7 +294,7 @@ fn read_page(file: &File, offset: u64) -> Page {
 impl Device for SimulatedDevice {
     fn write(&self, file: &File, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut state = self.state();
-        state.use_power()?;
+        state.begin_change()?;
         let pages = (offset - offset % PAGE..offset + data.len() as u64).step_by(PAGE as usize);
         let is_free = |page: &u64| state.is_full && read_page(file, *page).bytes.iter().all(|byte| *byte == 0);
         let end = pages.clone().find(is_free);
@@ -237,7 +311,7 @@ impl Device for SimulatedDevice {
 
     fn set_len(&self, file: &File, len: u64) -> io::Result<()> {
         let mut state = self.state();
-        state.use_power()?;
+        state.begin_change()?;
         state.track(file).lengths.push(len);
         file.set_len(len)
     }
@@ -248,6 +322,7 @@ impl Device for SimulatedDevice {
         if state.syncs_until_failure.take_if(|syncs| *syncs == 0).is_some() {
             let mut rng = StdRng::from_rng(&mut state.rng);
             state.track(file).write_back_some(&mut rng);
+            state.is_full |= std::mem::take(&mut state.fills_at_failure);
             return Err(io::Error::other("input/output error"));
         }
 
@@ -258,19 +333,46 @@ impl Device for SimulatedDevice {
         Ok(())
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+    fn create(&self, file: &Path) -> io::Result<()> {
+        if file.exists() {
+            return Ok(());
+        }
+        let mut state = self.state();
+        state.begin_change()?;
+        File::create(file)?;
+        state.record(file, NameChangeKind::Created);
+        Ok(())
+    }
+
+    fn remove(&self, file: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.use_power()?;
+        fs::remove_file(file)?;
+        state.record(file, NameChangeKind::Removed);
+        Ok(())
+    }
+
+    fn set_modified(&self, file: &Path, time: SystemTime) -> io::Result<()> {
+        self.state().begin_change()?;
+        File::open(file)?.set_modified(time)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        state.begin_change()?;
         let replaced = File::open(to).ok().map(|file| state.track(&file).file.metadata().unwrap().ino());
         fs::rename(from, to)?;
-        state.renames.push(Rename { from: from.to_owned(), to: to.to_owned(), replaced });
+        state.record(to, NameChangeKind::Renamed { from: from.to_owned(), replaced });
         Ok(())
     }
 
     fn sync_directory(&self, file: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.use_power()?;
-        state.renames.retain(|rename| rename.to.parent() != file.parent());
+        if state.file_system == FileSystem::SharedFolder {
+            return Err(io::Error::from_raw_os_error(EINVAL));
+        }
+        state.names.retain(|change| change.path.parent() != file.parent());
         Ok(())
     }
 }

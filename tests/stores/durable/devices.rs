@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 
 use annulus_core::test_support::seeds::{repetitions, seeds};
 use annulus_testkit::faults::device::flip_bits;
@@ -23,7 +24,7 @@ struct Client {
 
 impl Client {
     fn new(seed: u64) -> Self {
-        let fleet = Fleet::on(SimulatedDevice::new(seed), 1, |_, config| {
+        let fleet = Fleet::on(SimulatedDevice::with(FileSystem::of_seed(seed), seed), 1, |_, config| {
             config.rings[0].min_ready_duration = Duration::ZERO;
         });
         Self { fleet, rng: StdRng::seed_from_u64(seed), allowed: BTreeMap::new() }
@@ -160,6 +161,38 @@ fn after_a_failed_sync_a_full_disk_confirms_nothing_and_keeps_its_file() {
 }
 
 #[test]
+fn a_file_system_that_cannot_sync_directories_confirms_changes() {
+    let mut fleet = Fleet::on_file_system(FileSystem::SharedFolder, 1);
+    for key in ["in a new file", "in an existing file"] {
+        fleet.add(0, key, key);
+        fleet.confirm(0, key, 1).unwrap();
+        assert_eq!(fleet.findings("disk_failed"), "");
+        fleet.kill(&[0]);
+        fleet.start(&[0]);
+    }
+    fleet.assert_entries(&["in a new file", "in an existing file"]);
+}
+
+#[test]
+fn the_next_process_learns_of_a_failed_sync_on_a_volume_that_refuses_new_files() {
+    let mut fleet = Fleet::on_file_system(FileSystem::CopyOnWrite, 1);
+    fleet.fill();
+    let original = fs::File::open(fleet.file(0)).unwrap();
+    fleet.device.fill_at_next_sync();
+    fleet.add(0, "one", "late");
+    assert!(fleet.confirm(0, "one", 1).is_err());
+    fleet.kill(&[0]);
+    assert!(!fleet.file(0).with_extension("unsynced").exists());
+
+    fleet.device.set_full(false);
+    fleet.start(&[0]);
+    assert_eq!(original.metadata().unwrap().nlink(), 0, "the node still uses the file whose sync failed");
+    let copy = fs::File::open(fleet.file(0)).unwrap();
+    fleet.deploy(&[0]);
+    assert_eq!(copy.metadata().unwrap().nlink(), 1, "the node has copied the file again");
+}
+
+#[test]
 fn a_disk_that_stays_full_is_tried_less_and_less_often() {
     let fleet = Fleet::new(1);
     fleet.fill();
@@ -192,9 +225,15 @@ mod slow {
 
         let short = fs::read(fleet.file(0)).unwrap();
         fleet.device.reboot();
-        fs::write(fleet.file(0), short).unwrap();
-        fleet.start(&[0]);
-        fleet.assert_entries(FILLED);
+        fleet.device.set_file_system(FileSystem::CopyOnWrite);
+        for is_full in [true, false] {
+            fleet.device.set_full(is_full);
+            fs::write(fleet.file(0), &short).unwrap();
+            fleet.start(&[0]);
+            fleet.assert_entries(FILLED);
+            assert_eq!(fleet.confirm(0, "one", 1).is_err(), is_full);
+            fleet.kill(&[0]);
+        }
     }
 
     #[test]

@@ -59,18 +59,27 @@ impl Fleet {
 
 #[test]
 fn a_stop_on_a_full_disk_raises_a_doubt_unless_it_had_room_again_in_time() {
-    for has_room_in_time in [false, true] {
-        let mut fleet = Fleet::new(1);
-        fleet.fill();
-        fleet.overflow();
-        assert!(metric_value(&fleet.run(async { fleet.node(0).metrics() }), "annulus_values_unsynced_seconds") > 9.0);
-        fleet.device.set_full(!has_room_in_time);
-        fleet.advance(MINUTE);
-        fleet.kill(&[0]);
-        fleet.device.set_full(false);
-        fleet.start(&[0]);
-        fleet.deploy(&[0]);
-        if has_room_in_time { fleet.assert_no_doubt() } else { fleet.assert_doubt(&[0], "values_lost") }
+    for file_system in FileSystem::ALL {
+        for has_room_in_time in [false, true] {
+            println!("{file_system:?}, room in time: {has_room_in_time}");
+            let mut fleet = Fleet::on_file_system(file_system, 1);
+            fleet.fill();
+            fleet.overflow();
+            let metrics = fleet.run(async { fleet.node(0).metrics() });
+            assert!(metric_value(&metrics, "annulus_values_unsynced_seconds") > 9.0);
+            fleet.device.set_full(!has_room_in_time);
+            fleet.advance(MINUTE);
+            fleet.kill(&[0]);
+            fleet.device.set_full(false);
+            fleet.start(&[0]);
+            fleet.deploy(&[0]);
+            if !has_room_in_time {
+                fleet.assert_doubt(&[0], "values_lost");
+                fleet.skip(0);
+                fleet.deploy(&[0]);
+            }
+            fleet.assert_no_doubt();
+        }
     }
 }
 
@@ -165,6 +174,35 @@ mod slow {
             fleet.start(killed);
             fleet.assert_no_doubt();
         }
+    }
+
+    #[test]
+    fn a_trace_without_a_date_leaves_no_doubt_if_a_peer_has_the_changes_in_memory() {
+        let mut fleet = Fleet::on_file_system(FileSystem::CopyOnWrite, 3);
+        fleet.fill();
+        fleet.overflow();
+        fleet.kill(&[0]);
+        fleet.device.set_full(false);
+        fleet.start(&[0]);
+        fleet.assert_no_doubt();
+    }
+
+    #[test]
+    fn a_trace_whose_date_could_not_be_renewed_is_not_ended_by_a_disk_that_lacks_the_change() {
+        let mut fleet = Fleet::new(2);
+        fleet.fill();
+        fleet.overflow();
+        fleet.device.set_file_system(FileSystem::CopyOnWrite);
+        fleet.advance(10 * SECOND);
+
+        // Node 0 stops before it has noticed that its peer is gone.
+        fleet.kill(&[1]);
+        fleet.add(0, "only copy", "lost");
+        fleet.advance(2 * SECOND);
+        fleet.kill(&[0]);
+        fleet.device.set_full(false);
+        fleet.start(&[0, 1]);
+        fleet.assert_doubt(&[0, 1], "values_lost");
     }
 
     #[test]

@@ -30,6 +30,7 @@ pub use self::findings::DoubtProblem;
 pub use self::record::{Owner, Record};
 use self::saved::{Phase, Saved};
 pub use self::status::DiskStatus;
+pub use self::suspicion::Unsaved;
 pub use self::task::{Batch, Outcome, Replaced, Row, Selection, Task};
 use super::state::doubts::Doubt;
 pub use super::state::doubts::DoubtRecord;
@@ -81,8 +82,8 @@ pub struct Disk {
     pub(super) next_trace: Instant,
     /// The store's mark at the last trace.
     pub(super) traced: u64,
-    /// Whether the previous process left a trace of unsaved changes.
-    pub(super) was_incomplete: bool,
+    /// The previous process's trace of unsaved changes.
+    pub(super) unsaved: Option<Unsaved>,
     /// The doubts about the whole file that wait until the primary is known.
     suspected: Vec<Doubt>,
     replaced: Vec<String>,
@@ -124,7 +125,7 @@ impl Disk {
             failures: 0,
             next_trace: now.mono,
             traced: 0,
-            was_incomplete: false,
+            unsaved: None,
             suspected: Vec::new(),
             replaced: Vec::new(),
         }

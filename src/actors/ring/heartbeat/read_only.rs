@@ -111,5 +111,5 @@ fn load(path: &Path) -> io::Result<Flag> {
 
 /// Replaces the file atomically. If that fails, moves the outdated file aside.
 pub(super) fn save(path: &Path, flag: Flag) -> io::Result<()> {
-    state_file::replace(path, &serde_json::to_vec(&flag)?).inspect_err(|_| drop(state_file::set_aside(path)))
+    state_file::replace_guarded(path, &serde_json::to_vec(&flag)?).inspect_err(|_| drop(state_file::set_aside(path)))
 }

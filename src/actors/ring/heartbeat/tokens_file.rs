@@ -18,13 +18,13 @@ struct TokensFile {
 }
 
 /// Returns the sorted tokens, or no tokens if the file does not exist. Fails if the file is unreadable or was [moved
-/// aside](durable::set_aside); the caller then reports the error and generates new tokens. An unreadable file is renamed,
-/// so that the new tokens do not overwrite it.
+/// aside](state_file::set_aside); the caller then reports the error and generates new tokens. An unreadable file is
+/// renamed, so that the new tokens do not overwrite it.
 pub(crate) fn load(path: &Path) -> Result<Vec<u32>, String> {
     match read(path) {
         Ok(tokens) => Ok(tokens),
         Err(error) if error.kind() == io::ErrorKind::NotFound && state_file::was_set_aside(path) => Err(format!(
-            "the latest tokens could not be saved, so the outdated file was moved to {}",
+            "the latest tokens could not be saved, so the outdated file was moved to {} or deleted",
             state_file::aside(path).display()
         )),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -53,7 +53,7 @@ pub(crate) fn save(path: &Path, tokens: &[u32]) -> io::Result<()> {
     if read(path).is_err() {
         state_file::keep_unreadable(path)?;
     }
-    let Err(error) = state_file::replace(path, &bytes) else { return Ok(()) };
+    let Err(error) = state_file::replace_guarded(path, &bytes) else { return Ok(()) };
     let outdated = read(path).is_ok_and(|old| old.iter().any(|token| !tokens.contains(token)));
     if outdated && state_file::set_aside(path).is_err() {
         let text = format!("{error}; the existing file is outdated and could not be moved aside");

@@ -11,11 +11,20 @@ use crate::kv::gossip::state::doubts::{Cause, Copies, Doubt};
 /// The time by which the trace of an unsaved change can follow a peer's write of that change, in seconds.
 const TRACE_LAG_SECS: i64 = 2;
 
+/// The trace of changes that the previous process could not save.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unsaved {
+    /// The time of the last such change. If the trace has no date, the time at which it was found.
+    pub unix_millis: i64,
+    /// Whether the trace has a date. Without one, no peer's disk is known to have been written after the change.
+    pub is_dated: bool,
+}
+
 impl Disk {
-    /// Reports that the previous process stopped with unsaved changes, the last of which it had at this time.
-    pub fn found_unsaved(&mut self, unix_millis: i64) {
-        self.was_incomplete = true;
-        self.suspected.push(self.doubt(Cause::Unsaved, unix_millis, ""));
+    /// Reports that the previous process stopped with unsaved changes.
+    pub fn found_unsaved(&mut self, unsaved: Unsaved) {
+        self.unsaved = Some(unsaved);
+        self.suspected.push(self.doubt(Cause::Unsaved, unsaved.unix_millis, ""));
     }
 
     /// Reports that the file was damaged. Nothing is in doubt if all its keys are in memory.
@@ -33,12 +42,13 @@ impl Disk {
             Some(Primary::Central) => return self.suspected.clear(),
             Some(Primary::Gossip) => {}
         }
+        let is_dated = self.unsaved.is_none_or(|unsaved| unsaved.is_dated);
         for doubt in self.suspected.drain(..) {
             let doubts = &mut store.contents.lock().doubts;
             if doubts.held_before.is_empty() {
                 doubts.raise(doubt.clone());
             }
-            let since = doubt.unix_millis / 1000 - TRACE_LAG_SECS;
+            let since = if is_dated { doubt.unix_millis / 1000 - TRACE_LAG_SECS } else { i64::MAX };
             for (prefix, copies) in doubts.held_before.clone() {
                 // The peers of a node that was cut off lack its last changes.
                 let copies = copies.filter(|copies| copies.was_connected).map(|copies| Copies { since, ..copies });

@@ -57,7 +57,7 @@ impl Replica {
     }
 
     fn has_loaded_one_of(&self, copies: &Copies, disk: &Disk) -> bool {
-        let Some(record) = self.saved.loaded.as_ref().filter(|_| !disk.was_incomplete) else { return false };
+        let Some(record) = self.saved.loaded.as_ref().filter(|_| disk.unsaved.is_none()) else { return false };
         record.run == copies.run && record.time >= copies.since && copies.disks.contains(&disk.node)
     }
 }
