@@ -1,4 +1,4 @@
-//! Lists, percentages and ages, as messages, commands and pages show them.
+//! Lists, shortened texts, percentages and ages, as messages, commands and pages show them.
 
 use std::fmt::Display;
 use std::time::{Duration, UNIX_EPOCH};
@@ -31,6 +31,20 @@ pub fn list_names<'a>(names: impl Iterator<Item = &'a str>, total: usize, limit:
         ([first @ .., last], 0) if !first.is_empty() => format!("{} and {last}", first.join(", ")),
         (_, omitted) => named.join(", ") + &and_more(omitted),
     }
+}
+
+/// Shortens a text to at most `limit` characters, and marks the cut with `…`. Splits a word only if it is the first.
+#[must_use]
+pub fn shorten(text: &str, limit: usize) -> String {
+    if text.chars().nth(limit).is_none() {
+        return text.to_owned();
+    }
+    let mut kept: String = text.chars().take(limit).collect();
+    match kept.rfind(char::is_whitespace) {
+        Some(end) => kept.truncate(end),
+        None => _ = kept.pop(),
+    }
+    kept + "…"
 }
 
 /// Formats a share as a percentage, as in `25 %`, `19.2 %` or `0.04 %`. Never rounds a part to 0 % or 100 %.
@@ -97,6 +111,12 @@ mod tests {
         assert_eq!([0, 1, 2, 5].map(|last| list(1..=last, 2)), ["", "1", "1, 2", "1, 2 and 3 more"]);
         let names = |total| list_names(["a", "b", "c"].into_iter().take(total), total, 3);
         assert_eq!([0, 1, 3, 9].map(names), ["", "a", "a, b and c", "a, b, c and 6 more"]);
+    }
+
+    #[test]
+    fn a_text_is_shortened_between_words() {
+        let shortened = [13, 12, 8, 7, 3].map(|limit| shorten("één two three", limit));
+        assert_eq!(shortened, ["één two three", "één two…", "één two…", "één…", "éé…"]);
     }
 
     #[test]

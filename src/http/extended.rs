@@ -92,6 +92,8 @@ pub struct GuideResponse {
     /// Whether the node supports the parameter `strict`, which earlier releases reject.
     #[serde(default)]
     pub accepts_strict: bool,
+    /// The time until the node's gate `steady` opens, if no ring changes again.
+    pub steady_in_ms: Option<u64>,
 }
 
 impl Deref for GuideResponse {

@@ -96,6 +96,12 @@ impl Node {
         self.system.guide.as_ref()?.0.countdown()
     }
 
+    /// Returns the time until this node's gate `steady` opens, or `None` if guided migration is disabled.
+    #[cfg(feature = "http")]
+    pub(crate) fn steady_in_ms(&self) -> Option<u64> {
+        self.system.guide.as_ref().map(|(shared, _)| shared.steady_in_ms())
+    }
+
     /// Returns this node's migration stage, or `None` if `kv.store` is not `multi`.
     ///
     /// In a guided migration this is the decided stage. Otherwise it is derived from how the node uses its stores.

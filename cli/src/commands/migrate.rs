@@ -14,6 +14,7 @@ mod progress;
 pub(crate) mod promql;
 pub(crate) mod resolve;
 mod retirement;
+mod waits;
 
 use std::fmt::Display;
 use std::process::ExitCode;

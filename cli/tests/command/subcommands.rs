@@ -784,6 +784,10 @@ mod slow {
     fn migrate_at_waits_until_its_time_and_dry_run_lists_blockers_unless_overridden() {
         let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
         let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 1h }}\n"));
+        let takes = |command: &[&str]| agent.json(&[&["migrate"], command].concat())["takes_s"].as_u64().unwrap();
+        assert!((3000..3700).contains(&takes(&["plan"])), "the flip waits until the ring is steady");
+        assert!(takes(&["backfill", "--dry-run"]) < 600);
+        assert!(takes(&["flip", "--dry-run", "--override", "steady=a test"]) < 600);
         assert_ends(&agent.ask(&["migrate", "backfill", "--at", "2020-01-01T00:00:00Z"]), 1, &["--at is in the past"]);
         for when in [&["--at", "2999-01-01T00:00:00Z"][..], &["--dry-run"]] {
             let wrong = |what: &[&str]| agent.ask(&[&["migrate", "flip"], when, what].concat());

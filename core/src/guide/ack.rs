@@ -8,7 +8,7 @@ use super::coordinator::starts_another;
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::follower::Follower;
 use super::gates::{closed, reached, reached_under};
-use super::summary::summarize;
+use super::summary::{NOT_ANSWERED, summarize};
 use crate::kv::{StoreKind, StoreNames};
 use crate::migration::gates::{MAJORITY, SKEW, Transition, VERSIONS, check_override};
 use crate::migration::{MigrationStatus, Objection, minor_version};
@@ -67,7 +67,7 @@ impl Fleet {
     ) -> Vec<String> {
         let answer = |(node, ack): (&'a String, &'a Option<Ack>)| match ack {
             Some(ack) if ack.epoch == *epoch => missing(node, ack).map(|reason| format!("{node}: {reason}")),
-            _ => Some(format!("{node} has not answered")),
+            _ => Some(format!("{node} {NOT_ANSWERED}")),
         };
         self.nodes.iter().filter_map(answer).collect()
     }

@@ -106,7 +106,10 @@ impl Leader {
         }
         match advance((id, latest), fleet, true, soaked, names) {
             Next::Issue(epoch) if epoch.goal != latest.goal => {
-                let waited = waits.map_or_else(|| "the canaries to stay healthy".to_owned(), |waits| summarize(&waits));
+                let waited = waits.map_or_else(
+                    || "the canaries to stay healthy".to_owned(),
+                    |waits| summarize(&fleet.group_waits(&waits)),
+                );
                 Next::Issue(Box::new(Epoch { reason: format!("timed out waiting for: {waited}"), ..*epoch }))
             }
             next => next,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::ack::Fleet;
 use super::advance::stage_mismatch;
 use super::epoch::{Epoch, EpochId, Stage, Step};
-use super::summary::summarize;
+use super::summary::{NOT_ANSWERED, summarize};
 use crate::kv::{StoreKind, StoreNames};
 use crate::migration::gates::{MAJORITY, OTHERS, RESPONSE, ROLLBACK, Transition};
 use crate::migration::{Blocker, FlipVerdict, Gate, GateState, Objection, RuntimeMulti, verdict_of};
@@ -52,7 +52,7 @@ impl StepCheck<'_> {
             let mut add =
                 |gate: &str, why| found.push(Blocker::of_node(node, &Gate::new(gate.to_owned(), Err(why), self.names)));
             let Some(ack) = ack.as_ref().filter(|ack| decision.is_none_or(|id| ack.epoch == *id)) else {
-                add(RESPONSE, Objection::Unchecked { reason: "has not answered".to_owned() });
+                add(RESPONSE, Objection::Unchecked { reason: NOT_ANSWERED.to_owned() });
                 continue;
             };
             match decision.and(stage_mismatch(ack, stage)) {

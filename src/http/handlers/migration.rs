@@ -175,7 +175,12 @@ pub(crate) async fn guide(call: Call) -> Result<Response, ApiError> {
 async fn guide_response(node: &Node) -> Result<Response, ApiError> {
     let status = node.guide_status().await.ok_or_else(|| guide_disabled_error(node))?;
     Ok(json_with_names(
-        &GuideResponse { status, countdown: node.guide_countdown(), accepts_strict: true },
+        &GuideResponse {
+            status,
+            countdown: node.guide_countdown(),
+            accepts_strict: true,
+            steady_in_ms: node.steady_in_ms(),
+        },
         node.store_names(),
     ))
 }

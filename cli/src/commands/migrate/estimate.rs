@@ -1,4 +1,4 @@
-//! The part of a plan that depends on the amount of data: its size, whether it fits, and the time that it takes.
+//! The size of the data in a plan, whether it fits, and the time that the migration takes.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use reqwest::StatusCode;
 use serde::Serialize;
 
 use super::progress;
+use super::waits::UsualWaits;
 use crate::client::{Client, NodeError};
 use crate::output::escape;
 
@@ -42,12 +43,13 @@ impl Estimate {
         self.inventory.as_ref().is_some_and(|inventory| inventory.fits == Some(false))
     }
 
-    /// Estimates how long `steps` take if no gate blocks them. `compared` is the duration of the plan's own comparison,
-    /// if it made one.
+    /// Estimates how long `steps` take if the gates need only their usual `waits`. `compared` is the duration of the
+    /// plan's own comparison, if it made one.
     pub(super) fn duration(
         &self,
         steps: &[Stage],
         order: &GuideOrder,
+        waits: &UsualWaits,
         compared: Option<Duration>,
         is_copied: bool,
     ) -> Duration {
@@ -67,7 +69,22 @@ impl Estimate {
             Stage::Flipped | Stage::Sealed => compare,
             _ => Duration::ZERO,
         };
-        steps.iter().map(|stage| STEP_DURATION + Duration::from_secs(work(stage).as_secs())).sum()
+
+        let mut elapsed = Duration::ZERO;
+        let mut mirrored_at = Duration::ZERO;
+        for stage in steps {
+            // The waits before the flip run alongside the earlier steps.
+            let opens_at = match stage {
+                Stage::Dual => waits.beacon,
+                Stage::Flipped => waits.steady.max(mirrored_at + waits.heartbeat),
+                _ => Duration::ZERO,
+            };
+            elapsed = elapsed.max(opens_at) + STEP_DURATION + Duration::from_secs(work(stage).as_secs());
+            if *stage == Stage::Dual {
+                mirrored_at = elapsed;
+            }
+        }
+        elapsed
     }
 
     pub(super) fn text(&self) -> String {
@@ -97,5 +114,30 @@ impl Estimate {
             ),
             None => format!("\nwhether the data fits {to} in total is unknown: {limits}\n"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TO_FLIP: &[Stage] = &[Stage::Dual, Stage::Shadow, Stage::Flipped];
+
+    fn seconds(steps: &[Stage], waits: &UsualWaits) -> u64 {
+        Estimate::default().duration(steps, &GuideOrder::to(Stage::Flipped), waits, None, false).as_secs()
+    }
+
+    #[test]
+    fn the_waits_before_the_flip_overlap_with_earlier_steps_and_each_other() {
+        assert_eq!(seconds(TO_FLIP, &UsualWaits::default()), 19);
+        let rested = UsualWaits {
+            beacon: Duration::from_secs(10),
+            heartbeat: Duration::from_secs(15),
+            steady: Duration::from_secs(5),
+        };
+        assert_eq!(seconds(TO_FLIP, &rested), 31);
+        let restarted = UsualWaits { steady: Duration::from_secs(120), ..rested };
+        assert_eq!(seconds(TO_FLIP, &restarted), 123);
+        assert_eq!(seconds(&[Stage::Dual], &restarted), 13);
     }
 }

@@ -400,7 +400,7 @@ fn progress(status: &GuideStatus) -> String {
         Step::Commit { next, only: None } => format!("{} → {next}: switching all nodes", epoch.stage),
         Step::Return => format!("rolling back to {}", epoch.stage),
     };
-    let waits = list_with("; ", &status.waits, 3);
+    let waits = list_with("; ", status.fleet.group_waits(&status.waits), 3);
     if waits.is_empty() { what } else { format!("{what}; waiting for {waits}") }
 }
 

@@ -4,6 +4,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use annulus::config::parse_duration;
+use annulus_core::wording::shorten;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -61,7 +62,7 @@ impl Probe {
         };
         let answer = answer.map_err(|_| format!("timed out after {}", humantime::format_duration(CHECK_INTERVAL)))?;
         // Truncate the reason, because it becomes part of a migration decision, which every node stores.
-        answer.map_err(|reason| reason.chars().take(240).collect())
+        answer.map_err(|reason| shorten(&reason, 240))
     }
 }
 

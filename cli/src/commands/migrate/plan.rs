@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use annulus::config::{StoreKind, TokenStrategy, format_duration, parse_duration};
+use annulus::http::extended::GuideResponse;
 use annulus::http::types::{GuideLog, GuideOrder, GuideStatus, Preflight, Rings, StoreKeys};
 use annulus::kv::StoreNames;
 use annulus::migration::{Blocker, FlipVerdict, Objection, ParityReport, Retirement, Stage};
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::estimate::Estimate;
 use super::position::Position;
+use super::waits::{Timing, UsualWaits};
 use super::{preflight, progress, retirement};
 use crate::client::{ApiResponse, Client};
 use crate::output::{Format, escape};
@@ -66,7 +68,7 @@ pub(crate) struct MigrationPlan {
     owners_moved: Option<f64>,
     /// The final runtime file setting for the members in `others`.
     by_hand: Option<String>,
-    /// Estimated duration of the command in seconds, including soak and check, if no gate blocks it.
+    /// Estimated duration of the command in seconds, including the usual waits for gates, the soak and the check.
     takes_s: u64,
     /// How long the ring must be unchanged before the flip, if the plan includes one.
     steady_for: Option<String>,
@@ -160,7 +162,20 @@ struct RingSettings {
     token_generation_strategy: TokenStrategy,
 }
 
+impl Settings {
+    fn timing(&self) -> Timing {
+        Timing {
+            heartbeat_period: self.rings.iter().map(RingSettings::period).max().unwrap_or_default(),
+            steady_for: parse_duration(&self.migration.steady_for).unwrap_or_default(),
+        }
+    }
+}
+
 impl RingSettings {
+    fn period(&self) -> Duration {
+        parse_duration(&self.heartbeat_period).unwrap_or_default()
+    }
+
     fn regenerates_tokens(&self) -> bool {
         let are_kept = !self.tokens_file_path.is_empty() || !self.unregister_on_shutdown;
         self.join && !are_kept && self.token_generation_strategy != TokenStrategy::SpreadMinimizing
@@ -172,7 +187,7 @@ impl MigrationPlan {
     /// step.
     pub(crate) async fn build(client: &Client, order: GuideOrder, checked: Duration) -> anyhow::Result<Self> {
         let goal = order.goal;
-        let guide: ApiResponse<GuideStatus> = client.get("/api/v1/migration/guide").await?;
+        let guide: ApiResponse<GuideResponse> = client.get("/api/v1/migration/guide").await?;
         if let Some(reason) = guide.fleet.misnamed(&order.canary, &order.overrides) {
             anyhow::bail!("{}", escape(&reason));
         }
@@ -188,9 +203,8 @@ impl MigrationPlan {
         let size = |tokens: usize| INSTANCE_BYTES + TOKEN_BYTES * tokens as u64;
         let sizes = rings.rings.iter().map(|ring| ring.instances.iter().map(|one| size(one.tokens)).sum::<u64>());
         let sizes: Vec<u64> = sizes.collect();
-        let period =
-            |ring: &RingSettings| parse_duration(&ring.heartbeat_period).unwrap_or(Duration::ZERO).as_secs_f64();
-        let rates = sizes.iter().zip(&settings.rings).map(|(size, ring)| *size as f64 / period(ring).max(1.0));
+        let rates =
+            sizes.iter().zip(&settings.rings).map(|(size, ring)| *size as f64 / ring.period().as_secs_f64().max(1.0));
         let store_names = guide.store_names();
         let by_hand = Some(manual_steps(&guide, stores, at, store_names)).filter(|text| !text.is_empty());
         let check = StepCheck { fleet: &guide.fleet, stores, names: store_names, overrides: &order.overrides };
@@ -215,7 +229,8 @@ impl MigrationPlan {
 
         let measures = !order.back && stage < Stage::Flipped;
         let estimate = if measures { Estimate::fetch(client).await } else { Estimate::default() };
-        let takes = estimate.duration(&way[1..], &order, comparison_took, status.backfill.verified);
+        let waits = UsualWaits::of(&guide, stage, &order, &settings.timing());
+        let takes = estimate.duration(&way[1..], &order, &waits, comparison_took, status.backfill.verified);
         let refusal = running.as_ref().and_then(|latest| {
             retarget((&latest.id(), latest), goal, store_names).and_then(|_| check_not_rolling_back(latest, goal)).err()
         });
@@ -311,10 +326,11 @@ impl MigrationPlan {
             return text;
         }
 
-        let unmeasured = if self.estimate.inventory_error.is_some() { "an unknown time for the data and " } else { "" };
+        let unmeasured =
+            if self.estimate.inventory_error.is_some() { ", plus an unknown time for the data" } else { "" };
         let limits = annulus::migration::Patience::default();
         text + &format!(
-            "would take about {}, plus {unmeasured}any time spent waiting for gates\n\
+            "would take about {} with the usual waits for gates{unmeasured}\n\
              a step is rolled back unless all nodes agree to it within {} of its last progress, and complete it \
              within {}\n",
             format_duration(Duration::from_secs(self.takes_s)),

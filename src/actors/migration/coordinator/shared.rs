@@ -253,9 +253,15 @@ impl GuideShared {
         let (_, latest) = state.chain().latest()?;
         let is_flip = (latest.stage, &latest.step) == (Stage::Shadow, &Step::Prepare { next: Stage::Flipped });
         if is_flip && !latest.overrides.contains_key(STEADY) {
-            let left = self.rings().iter().map(|ring| ring.gates.lock().steady_in(now)).max();
-            countdown.steady_ms = left.filter(|left| !left.is_zero()).map(|left| left.as_millis() as u64);
+            countdown.steady_ms = Some(self.steady_in_ms()).filter(|left| *left > 0);
         }
         Some(countdown)
+    }
+
+    /// Returns the time until this node's gate `steady` opens, if no ring changes again.
+    pub(crate) fn steady_in_ms(&self) -> u64 {
+        let now = self.env.instant();
+        let left = self.rings().iter().map(|ring| ring.gates.lock().steady_in(now)).max();
+        left.unwrap_or_default().as_millis() as u64
     }
 }
