@@ -116,7 +116,7 @@ pub use labels::{ForeignLabels, MAX_FOREIGN_LABELS};
 pub use lifecycle::join::JOIN_GRACE;
 pub use members::durable::Durable;
 pub use members::member::Member;
-pub use members::place::{MAX_ZONE, NodeRole, Place};
+pub use members::place::{MAX_ZONE_LEN, NodeRole, Place};
 pub use members::removal_window::RemovalWindow;
 pub use members::table::MAX_MEMBERS;
 pub use members::trailer::{MAX_APPLICATION_META, Mirroring, Trailer};

@@ -302,6 +302,10 @@ impl ShardMachine {
     }
 
     /// Makes all decisions that are due. Call it after inputs, and at [`ShardMachine::next_deadline`].
+    ///
+    /// Each phase reads the results of the earlier ones. The lease comes first, so that no decision rests on a run
+    /// that has lost it. The live participants determine the targets, and a handoff needs both a shard's target and
+    /// its owner. The announcement comes last, so that the claim and the routing table show the whole step.
     pub fn step(&mut self, now: Duration) {
         self.check_time_and_lease(now);
         self.assess_participants(now);

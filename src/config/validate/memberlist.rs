@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::{MAX_NAME_BYTES, Problems, is_host, is_host_port};
-use annulus_core::swim::MAX_ZONE;
+use annulus_core::swim::MAX_ZONE_LEN;
 
 use crate::config::{Config, MemberlistConfig, Networks, TransportKind};
 
@@ -144,9 +144,9 @@ pub(super) fn zone(config: &Config, found: &mut Problems) {
     let said = if routing.instance_availability_zone.is_empty() { "is not set, and node.zone" } else { "" };
     let reason = match place.zone {
         "" => "is not set, nor is node.zone, but zone-aware routing is enabled; set this node's zone".to_owned(),
-        zone if zone.len() > MAX_ZONE => format!(
-            "{said} has {} bytes, but the limit is {MAX_ZONE}; set a shorter zone name here, and use it on all nodes \
-             in the zone",
+        zone if zone.len() > MAX_ZONE_LEN => format!(
+            "{said} has {} bytes, but the limit is {MAX_ZONE_LEN}; set a shorter zone name here, and use it on all \
+             nodes in the zone",
             zone.len()
         ),
         _ => format!("{said} contains a control character"),

@@ -8,7 +8,9 @@ pub(super) fn parse(text: &str) -> Result<Vec<u8>> {
     let rows: Option<Vec<Row<'_>>> =
         lines().next().filter(|line| starts_dump(line)).and_then(|_| lines().map(Row::of).collect());
     match rows {
-        Some(rows) if is_dump(&rows) => dump(&rows).context("cannot read the dump with offsets; pass only the bytes"),
+        Some(rows) if is_dump(&rows) => {
+            parse_dump(&rows).context("cannot read the dump with offsets; pass only the bytes")
+        }
         _ => plain(text),
     }
 }
@@ -85,7 +87,7 @@ fn is_dump(rows: &[Row<'_>]) -> bool {
 }
 
 /// Joins the rows. Each offset must match the number of bytes before it, in hex or in octal as `od` prints it.
-fn dump(rows: &[Row<'_>]) -> Result<Vec<u8>> {
+fn parse_dump(rows: &[Row<'_>]) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut start = None;
     for (line, row) in (1..).zip(rows) {

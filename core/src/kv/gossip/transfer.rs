@@ -254,7 +254,8 @@ impl Transfers {
         let mut response =
             Envelope { header: Response { summaries, reports, receipts, ..Response::default() }, pairs: Bytes::new() };
         response.header.doubts = request.exchange_doubts(store);
-        response.header.uncovered = request.coverage.as_ref().and_then(|coverage| store.first_uncovered(coverage));
+        response.header.uncovered =
+            request.coverage.as_ref().and_then(|coverage| coverage.first_uncovered(&store.codecs, &store.contents));
         if let Some(request) = &request.page {
             let page = store.page(request);
             let has_more = page.header.last.is_some();

@@ -16,13 +16,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of a zone name, in bytes. The same as in dskit.
-pub const MAX_ZONE: usize = 16;
+pub const MAX_ZONE_LEN: usize = 16;
 
 /// Length of the header before the zone name.
 const HEADER_LEN: usize = 3;
 
 /// Maximum encoded length of a place.
-pub(crate) const MAX_PLACE: usize = HEADER_LEN + MAX_ZONE;
+pub(crate) const MAX_PLACE_LEN: usize = HEADER_LEN + MAX_ZONE_LEN;
 
 const VERSION: u8 = 1;
 
@@ -93,7 +93,7 @@ impl<'a> Place<'a> {
         let role = NodeRole::of(*role)?;
         let len = usize::from(*len);
         let zone = std::str::from_utf8(rest.get(..len)?).ok()?;
-        let valid = (1..=MAX_ZONE).contains(&len) && !zone.chars().any(char::is_control);
+        let valid = (1..=MAX_ZONE_LEN).contains(&len) && !zone.chars().any(char::is_control);
         valid.then_some((Self { zone, role }, HEADER_LEN + len))
     }
 }

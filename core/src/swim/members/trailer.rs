@@ -11,13 +11,13 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::durable::Durable;
-use super::place::{MAX_PLACE, Place};
+use super::place::{MAX_PLACE_LEN, Place};
 use super::removal_window::RemovalWindow;
 use crate::wire::MAX_META;
 
 /// Maximum length of the application's metadata, in bytes. It leaves space for the zone prefix and for the trailer
 /// entries that Annulus nodes depend on.
-pub const MAX_APPLICATION_META: usize = MAX_META - FOOTER_LEN - 4 - MAX_PLACE - 3;
+pub const MAX_APPLICATION_META: usize = MAX_META - FOOTER_LEN - 4 - MAX_PLACE_LEN - 3;
 
 /// The marker that ends a trailer.
 const MAGIC: [u8; 4] = *b"ann\xb5";

@@ -85,7 +85,7 @@ pub(super) async fn copy_many(
 
     let merges = writes.clone().zip(read_sources().await).map(|(write, source)| async move {
         shared.check_caught_up(side, write.key)?;
-        shared.within_timeout(side, write.merge_valid(&source)).await
+        shared.within_timeout(side, write.merge_unless_removed(&source)).await
     });
     let results = join_all(merges).await;
     if !results.iter().any(|result| matches!(result, Ok(TaskResult::Created))) {
@@ -115,7 +115,7 @@ struct Write<'a> {
 
 impl Write<'_> {
     async fn run(&self, source: &Source) -> Result<TaskResult, StoreError> {
-        match self.merge_valid(source).await? {
+        match self.merge_unless_removed(source).await? {
             TaskResult::Created if source.is_ok() => {
                 self.confirm_creation(&self.shared.peek(self.side.other(), self.key).await).await
             }
@@ -124,7 +124,7 @@ impl Write<'_> {
     }
 
     /// Merges the part of the write that `source` still holds. An unavailable source must not block the write.
-    async fn merge_valid(&self, source: &Source) -> Result<TaskResult, StoreError> {
+    async fn merge_unless_removed(&self, source: &Source) -> Result<TaskResult, StoreError> {
         let valid = match source {
             Ok(source) if !is_membership(self.delta) => still_valid(self.delta, source.as_ref(), self.shared.env.now()),
             _ => Some(self.delta.clone()),

@@ -11,7 +11,7 @@ use crate::kv::codec::{Route, Scope};
 use crate::kv::gossip::merge::outcome::{Limit, Outcome, Rejection, Source};
 use crate::kv::gossip::state::journal::Journal;
 use crate::kv::gossip::state::liveness::Liveness;
-use crate::kv::gossip::{Claim, GossipStore};
+use crate::kv::gossip::{Claim, Contents, GossipStore};
 use crate::kv::pair::ExtendedPair;
 use crate::wire::NodeName;
 use crate::wire::compact::{Compact, CompactMessage};
@@ -29,6 +29,38 @@ pub(crate) enum RowFault {
     MaxBytes,
     #[error("exceeds the maximum size of a value when it is merged with the cluster's copy. Remove entries from it")]
     TooLarge,
+}
+
+impl Contents {
+    /// Returns the number of pairs in pages that were not merged.
+    pub(crate) fn rejected(&self) -> u64 {
+        self.lock().rejected
+    }
+
+    /// Marks all keys of a scope as changed.
+    pub(crate) fn rewrite(&self, scope: &Scope) {
+        let mut state = self.lock();
+        let known = state.entries.in_scope(scope, "").map(|(key, slot)| (key, slot.route()));
+        let keyless = state.keyless.in_scope(scope, "").map(|(key, keyless)| (key, &keyless.codec.route));
+        let keys: Vec<_> = known.chain(keyless).map(|(key, route)| (key.clone(), route.clone())).collect();
+        state.journal.get_or_insert_default().changed.extend(keys);
+    }
+
+    /// Returns the changed keys that `is_writable` accepts. They stay in [`Journal::writing`] until the write has
+    /// ended.
+    pub(crate) fn take_rows(&self, is_writable: impl Fn(&str) -> bool) -> Vec<Row> {
+        let state = &mut *self.lock();
+        let journal = state.journal.get_or_insert_default();
+        journal.begin_write(is_writable);
+
+        let row = |(key, route): (&Arc<str>, &Arc<Route>)| Row {
+            key: key.clone(),
+            route: route.clone(),
+            slot: state.entries.get(key).cloned(),
+            keyless: state.keyless.get(key).map(|keyless| keyless.pair(key).to_bytes()),
+        };
+        journal.writing.iter().map(row).collect()
+    }
 }
 
 impl GossipStore {
@@ -86,39 +118,9 @@ impl GossipStore {
         let codec = if pair.deleted { self.codecs.of_key(&pair.key) } else { None };
         let delete = codec.and_then(|codec| Liveness::of(pair, &codec).ok()).unwrap_or_default();
         if let Some(ahead) = delete.ahead(now, self.config.max_clock_skew) {
-            self.report_ahead(now, &pair.key, ahead);
+            self.contents.report_ahead(now, &pair.key, ahead);
         }
         let ledger = &mut self.contents.lock().ledger;
         ledger.latest_loaded = ledger.latest_loaded.max(delete.secs()).max(pair.added.horizon_secs);
-    }
-
-    /// Returns the number of pairs in pages that were not merged.
-    pub(crate) fn rejected(&self) -> u64 {
-        self.contents.lock().rejected
-    }
-
-    /// Marks all keys of a scope as changed.
-    pub(crate) fn rewrite(&self, scope: &Scope) {
-        let mut state = self.contents.lock();
-        let known = state.entries.in_scope(scope, "").map(|(key, slot)| (key, slot.route()));
-        let keyless = state.keyless.in_scope(scope, "").map(|(key, keyless)| (key, &keyless.codec.route));
-        let keys: Vec<_> = known.chain(keyless).map(|(key, route)| (key.clone(), route.clone())).collect();
-        state.journal.get_or_insert_default().changed.extend(keys);
-    }
-
-    /// Returns the changed keys that `is_writable` accepts. They stay in [`Journal::writing`] until the write has
-    /// ended.
-    pub(crate) fn take_rows(&self, is_writable: impl Fn(&str) -> bool) -> Vec<Row> {
-        let state = &mut *self.contents.lock();
-        let journal = state.journal.get_or_insert_default();
-        journal.begin_write(is_writable);
-
-        let row = |(key, route): (&Arc<str>, &Arc<Route>)| Row {
-            key: key.clone(),
-            route: route.clone(),
-            slot: state.entries.get(key).cloned(),
-            keyless: state.keyless.get(key).map(|keyless| keyless.pair(key).to_bytes()),
-        };
-        journal.writing.iter().map(row).collect()
     }
 }

@@ -16,10 +16,30 @@ use crate::kv::codec::Codec as _;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::stored::{OwnChange, Stored};
-use crate::kv::gossip::{GossipStore, Output};
+use crate::kv::gossip::{Contents, GossipStore, Output};
 use crate::kv::store::StoreError;
 use crate::kv::types::lww_map::micros;
 use crate::kv::value::Value;
+
+impl Contents {
+    /// Reports this node's recent entries that a peer's `change` of `stored` removes. The other store of a migration
+    /// may have received them after the removal.
+    pub(super) fn report_removed_writes(&self, now: Now, key: &str, stored: &Stored, change: &Value) {
+        let Some(own) = stored.own.as_ref().filter(|_| stored.codec.holds_values() && !stored.liveness.deleted) else {
+            return;
+        };
+        let Some(tombstones) = change.tombstones(now) else { return };
+        let Some(removed_at) = latest_stamp(&tombstones, i64::MAX) else { return };
+        let written = own.change.without_tombstones(None).0;
+        let removed = match written.minus(&tombstones, now) {
+            Some(kept) => written.minus(&kept, now),
+            None => Some(written),
+        };
+        if let Some(change) = removed.filter(|removed| !removed.is_empty()) {
+            self.lock().outputs.push_back(Output::Discarded { key: key.into(), change, removed_at });
+        }
+    }
+}
 
 impl GossipStore {
     /// Returns whether gossip orders the mirrored changes of `key` by their original times. That needs a
@@ -123,24 +143,6 @@ impl GossipStore {
         let update = Update { value, bytes: None, liveness, horizon: 0 };
         let merged = self.merge_remote(now, key, stored.codec.clone(), update, Some(stored.clone()), Origin::LOCAL);
         merged.map(drop).map_err(|_| self.failure(key, &CommitError::Encode))
-    }
-
-    /// Reports this node's recent entries that a peer's `change` of `stored` removes. The other store of a migration
-    /// may have received them after the removal.
-    pub(super) fn report_removed_writes(&self, now: Now, key: &str, stored: &Stored, change: &Value) {
-        let Some(own) = stored.own.as_ref().filter(|_| stored.codec.holds_values() && !stored.liveness.deleted) else {
-            return;
-        };
-        let Some(tombstones) = change.tombstones(now) else { return };
-        let Some(removed_at) = latest_stamp(&tombstones, i64::MAX) else { return };
-        let written = own.change.without_tombstones(None).0;
-        let removed = match written.minus(&tombstones, now) {
-            Some(kept) => written.minus(&kept, now),
-            None => Some(written),
-        };
-        if let Some(change) = removed.filter(|removed| !removed.is_empty()) {
-            self.contents.lock().outputs.push_back(Output::Discarded { key: key.into(), change, removed_at });
-        }
     }
 }
 

@@ -8,8 +8,18 @@
 //! 2. Removing an entry that looks absent leaves a tombstone.
 //! 3. A missing or deleted key keeps the [tombstones](super::keyless) that follow its last delete.
 //! 4. A node that learns of a delete within [`CONNECTED`] repeats its own entries that are stamped after it.
-//! 5. A copy that was created both before and after a delete keeps only the entries that are stamped after it. If its
-//!    type has no stamps, it is discarded.
+//! 5. Writes from both sides of a delete can meet in one copy before the delete arrives. That copy then keeps only the
+//!    entries that are stamped after the delete. If its type has no stamps, it is discarded.
+//!
+//! In these examples, the nodes A, B and C change one key in this order, and do not see each other's changes in time:
+//!
+//! | Rule | The key at first | Changes | Result without the rule |
+//! |---|---|---|---|
+//! | 1 | Deleted | A writes `x`. B deletes the key | `x` survives the later delete |
+//! | 2 | Alive, without `x` | A writes `x`. B removes `x` | `x` survives the later removal |
+//! | 3 | Missing | A writes `x`. B removes `x` | `x` survives, because B has no key for the tombstone |
+//! | 4 | Alive | A deletes the key. B writes `x` | The earlier delete discards `x` |
+//! | 5 | Missing | A writes `x`. B deletes the key. C writes `y`, and merges A's copy | `x` survives beside `y` |
 //!
 //! Rules 3 and 5 are part of the [join of two rows](super::row::join). Rule 4 needs the writer's memory, because only
 //! the writer knows whether it was cut off.
@@ -23,10 +33,10 @@ use std::time::Duration;
 use super::update::Update;
 use crate::clock::Now;
 use crate::kv::codec::KeyCodec;
-use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::stored::{OwnChange, Stored, is_recent};
+use crate::kv::gossip::{Contents, GossipStore};
 use crate::kv::types::lww_map::micros;
 use crate::kv::value::Value;
 
@@ -83,6 +93,21 @@ impl OwnChange {
     }
 }
 
+impl Contents {
+    /// Records the loss if a peer's `change` of `stored` removes entries that this node wrote after the removal.
+    pub(super) fn follow_entry_removals(&self, now: Now, key: &str, stored: &Stored, change: &Value) {
+        let Some(own) = stored.own.as_ref().filter(|_| !stored.liveness.deleted) else { return };
+        let discards = |written| change.removal_of(written).is_some_and(|at| may_precede(at, own.micros, now));
+        if discards(&own.change) {
+            let is_latest_lost = discards(&own.latest);
+            let mut state = self.lock();
+            let fate = state.fates.entry(key.into()).or_default();
+            fate.entries_lost = stored.version;
+            fate.is_latest_lost |= is_latest_lost;
+        }
+    }
+}
+
 impl GossipStore {
     /// Returns a key's state for a local operation. Forgets that the previous operation was discarded, so that a retry
     /// can be confirmed.
@@ -91,19 +116,6 @@ impl GossipStore {
             fate.is_latest_lost = false;
         }
         self.lookup(key)
-    }
-
-    /// Records the loss if a peer's `change` of `stored` removes entries that this node wrote after the removal.
-    pub(super) fn follow_entry_removals(&self, now: Now, key: &str, stored: &Stored, change: &Value) {
-        let Some(own) = stored.own.as_ref().filter(|_| !stored.liveness.deleted) else { return };
-        let discards = |written| change.removal_of(written).is_some_and(|at| may_precede(at, own.micros, now));
-        if discards(&own.change) {
-            let is_latest_lost = discards(&own.latest);
-            let mut state = self.contents.lock();
-            let fate = state.fates.entry(key.into()).or_default();
-            fate.entries_lost = stored.version;
-            fate.is_latest_lost |= is_latest_lost;
-        }
     }
 
     /// Deletes a key that rule 5 has emptied. This applies only if `copy` was created in the millisecond after its

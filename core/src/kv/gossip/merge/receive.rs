@@ -12,9 +12,22 @@ use crate::kv::codec::{Codec, KeyCodec};
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::state::{FUTURE_REPORT_INTERVAL, Origin};
-use crate::kv::gossip::{GossipStore, Output};
+use crate::kv::gossip::{Contents, GossipStore, Output};
 use crate::kv::pair::ExtendedPair;
 use crate::kv::value::Value;
+
+impl Contents {
+    pub(crate) fn report_ahead(&self, now: Now, key: &str, ahead: Duration) {
+        let mut state = self.lock();
+        if state
+            .future_reported_at
+            .is_none_or(|told| now.mono.saturating_duration_since(told) >= FUTURE_REPORT_INTERVAL)
+        {
+            state.future_reported_at = Some(now.mono);
+            state.outputs.push_back(Output::DatedAhead { key: key.into(), ahead });
+        }
+    }
+}
 
 impl GossipStore {
     /// Merges a pair, and counts a rejection. `None` stands for bytes that are not a pair.
@@ -153,21 +166,10 @@ impl GossipStore {
         let Some(ahead) = liveness.ahead(now, self.config.max_clock_skew) else { return true };
         let stored = stored();
         self.stats.dated_ahead += u64::from(stored.is_none_or(|stored| stored < liveness));
-        self.report_ahead(now, key, ahead);
+        self.contents.report_ahead(now, key, ahead);
         // Reject a delete with a future timestamp if the key is unknown here. Its tombstone would be retained for as
         // long as the sender's clock is ahead.
         stored.is_some() || !liveness.deleted || liveness.secs() <= self.retention().latest_time(now.unix_secs())
-    }
-
-    pub(crate) fn report_ahead(&self, now: Now, key: &str, ahead: Duration) {
-        let mut state = self.contents.lock();
-        if state
-            .future_reported_at
-            .is_none_or(|told| now.mono.saturating_duration_since(told) >= FUTURE_REPORT_INTERVAL)
-        {
-            state.future_reported_at = Some(now.mono);
-            state.outputs.push_back(Output::DatedAhead { key: key.into(), ahead });
-        }
     }
 }
 

@@ -61,6 +61,16 @@ impl Retention<'_> {
             && heard.is_some_and(|heard| heard > timeout)
             && (stored.liveness.expired(now, timeout) || stored.liveness.secs() > self.latest_time(now.unix_secs()))
     }
+
+    fn end_sweep(&self, now: Now) {
+        let expiry = self.next_expiry(now);
+        let mut state = self.contents.lock();
+        state.sweep_after = None;
+        state.next_sweep = expiry;
+        if !state.unsettled.is_empty() || state.keyless.oldest().is_some() {
+            state.sweep_by(self.config.sweep_interval().map(|interval| now.mono + interval));
+        }
+    }
 }
 
 impl GossipStore {
@@ -72,7 +82,7 @@ impl GossipStore {
         let mut visited = 0_usize;
         for _ in 0..STEP_KEYS {
             let Some(bytes) = self.sweep_next(now).or_else(|| self.expire_oldest(now)) else {
-                return self.end_sweep(now);
+                return self.retention().end_sweep(now);
             };
             visited = visited.saturating_add(bytes);
             if visited >= STEP_BYTES {
@@ -93,16 +103,6 @@ impl GossipStore {
 
         self.sweep_key(now, &key);
         Some(size)
-    }
-
-    fn end_sweep(&self, now: Now) {
-        let expiry = self.retention().next_expiry(now);
-        let mut state = self.contents.lock();
-        state.sweep_after = None;
-        state.next_sweep = expiry;
-        if !state.unsettled.is_empty() || state.keyless.oldest().is_some() {
-            state.sweep_by(self.config.sweep_interval().map(|interval| now.mono + interval));
-        }
     }
 
     pub(crate) fn sweep_key(&mut self, now: Now, key: &str) {

@@ -118,8 +118,8 @@ impl GossipStore {
                     None if turned => Merged::whole(stored.value.clone()),
                     None => return Ok(Outcome::Unchanged),
                 };
-                self.follow_entry_removals(now, key, &stored, &merged.change);
-                self.report_removed_writes(now, key, &stored, &merged.change);
+                self.contents.follow_entry_removals(now, key, &stored, &merged.change);
+                self.contents.report_removed_writes(now, key, &stored, &merged.change);
                 (stored, merged, announced)
             }
             discarded => {

@@ -11,7 +11,7 @@ use crate::kv::codec::Route;
 use crate::kv::gossip::merge::keyless::with_keyless;
 use crate::kv::gossip::merge::outcome::{Outcome, Rejection, Source};
 use crate::kv::gossip::state::slot::Slot;
-use crate::kv::gossip::{GossipStore, LeftOut, LocalState};
+use crate::kv::gossip::{Contents, GossipStore, LeftOut, LocalState};
 use crate::kv::pair::{ExtendedPair, STATE_FRAME, StatePairs, append_state, read_state};
 
 /// The unmerged remainder of a peer's state. See [`GossipStore::begin_state`].
@@ -26,6 +26,21 @@ impl IncomingState {
     #[must_use]
     pub fn is_join(&self) -> bool {
         self.source != Source::PushPull
+    }
+}
+
+impl Contents {
+    fn wanted_keys(&self, is_wanted: impl Fn(&Route) -> bool) -> Vec<Arc<str>> {
+        let state = self.lock();
+        let known = state.entries.iter().map(|(key, slot)| (key, slot.route()));
+        let unknown = state.keyless.iter().filter(|(key, _)| state.entries.get(key).is_none());
+        let routes = known.chain(unknown.map(|(key, keyless)| (key, &keyless.codec.route)));
+        routes.filter(|(_, route)| is_wanted(route)).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Returns a key with its encoding, which stays cached.
+    pub(crate) fn encoded_slot(&self, key: &str) -> Option<Slot> {
+        self.with_encoding(self.slot(key)?)
     }
 }
 
@@ -93,7 +108,7 @@ impl GossipStore {
 
     fn state_of(&self, limit: usize, is_wanted: impl Fn(&Route) -> bool) -> LocalState {
         let mut pairs = Vec::new();
-        for key in self.wanted_keys(is_wanted) {
+        for key in self.contents.wanted_keys(is_wanted) {
             pairs.extend(self.shared_pair(&key).into_iter().flat_map(|pair| self.with_readable_copy(&key, pair)));
         }
         pairs.sort_by_cached_key(|pair| (!self.codecs.goes_first(&pair.key), pair.size(), pair.key.clone()));
@@ -122,25 +137,12 @@ impl GossipStore {
             let mut behind = state.entries.starting_at(from);
             behind.find(|(_, slot)| slot.open().is_some_and(|stored| stored.encoded.is_none()))?.0.clone()
         };
-        self.encoded_slot(&key);
+        self.contents.encoded_slot(&key);
         Some(key)
-    }
-
-    fn wanted_keys(&self, is_wanted: impl Fn(&Route) -> bool) -> Vec<Arc<str>> {
-        let state = self.contents.lock();
-        let known = state.entries.iter().map(|(key, slot)| (key, slot.route()));
-        let unknown = state.keyless.iter().filter(|(key, _)| state.entries.get(key).is_none());
-        let routes = known.chain(unknown.map(|(key, keyless)| (key, &keyless.codec.route)));
-        routes.filter(|(_, route)| is_wanted(route)).map(|(key, _)| key.clone()).collect()
     }
 
     /// Returns the pair that peers get for a key, and caches its encoding.
     pub(crate) fn shared_pair(&self, key: &str) -> Option<ExtendedPair> {
-        with_keyless(key, self.encoded_slot(key).and_then(|slot| slot.pair().ok()), self.shared_keyless(key))
-    }
-
-    /// Returns a key with its encoding, which stays cached.
-    pub(crate) fn encoded_slot(&self, key: &str) -> Option<Slot> {
-        self.contents.with_encoding(self.contents.slot(key)?)
+        with_keyless(key, self.contents.encoded_slot(key).and_then(|slot| slot.pair().ok()), self.shared_keyless(key))
     }
 }

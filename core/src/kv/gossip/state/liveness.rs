@@ -149,7 +149,8 @@ impl Liveness {
         event.with_exact_times(delete, kept.map(|side| side.since_micros).min().unwrap_or(i64::MAX), codec)
     }
 
-    /// Returns `true` if `copy` was created both before and after the last delete, without knowing of it.
+    /// Returns `true` if `copy` has merged a creation from before the last delete with one from after it, without
+    /// knowing of the delete.
     pub(crate) const fn splits(self, copy: Self) -> bool {
         !self.deleted && !self.discards(copy) && 0 < copy.since_micros && copy.since_micros <= self.delete_micros
     }

@@ -117,7 +117,7 @@ impl Replica {
 
         // A member that was not reached may have an older roster.
         let may_found =
-            (conditions.has_reached_all || conditions.accepts_loss) && conditions.store.has_keys(&self.scope);
+            (conditions.has_reached_all || conditions.accepts_loss) && conditions.store.contents.has_keys(&self.scope);
         if round.effort == Effort::Fetch || (self.roster().is_none() && !may_found) {
             return Next::Done;
         }

@@ -6,7 +6,7 @@ use super::Outgoing;
 use super::message::{Coverage, Envelope, Request, Response};
 use crate::kv::Codecs;
 use crate::kv::codec::Scope;
-use crate::kv::gossip::{GossipStore, Peer};
+use crate::kv::gossip::{Contents, Peer};
 use crate::kv::pair::{KeyValuePair, read_state};
 
 impl Coverage {
@@ -38,24 +38,22 @@ impl Coverage {
         response.header.uncovered.or(in_state.map(|pair| pair.key))
     }
 
-    fn omits(&self, key: &str, codec: &str) -> bool {
-        key.starts_with(&self.prefix) && !self.scopes.iter().any(|scope| scope.contains(key, codec))
-    }
-}
-
-impl GossipStore {
-    /// Returns the first live value that a peer's coverage omits.
-    pub(super) fn first_uncovered(&self, coverage: &Coverage) -> Option<String> {
+    /// Returns the first local, live value that this coverage omits.
+    pub(super) fn first_uncovered(&self, codecs: &Codecs, contents: &Contents) -> Option<String> {
         // Whole registrations are ruled out first, so that members with the same types visit no keys.
         let includes = |remote: &Scope, local: &Scope| {
             remote.contains(&local.name, &local.codec) && (local.is_key || !remote.is_key)
         };
-        let mut scopes = Scope::of_prefix(&self.codecs, &coverage.prefix);
-        scopes.retain(|local| !coverage.scopes.iter().any(|remote| includes(remote, local)));
+        let mut scopes = Scope::of_prefix(codecs, &self.prefix);
+        scopes.retain(|local| !self.scopes.iter().any(|remote| includes(remote, local)));
 
-        let state = self.contents.lock();
+        let state = contents.lock();
         let mut keys = scopes.iter().flat_map(|scope| state.entries.in_scope(scope, ""));
-        let found = keys.find(|(key, slot)| !slot.liveness().deleted && coverage.omits(key, &slot.route().id));
+        let found = keys.find(|(key, slot)| !slot.liveness().deleted && self.omits(key, &slot.route().id));
         found.map(|(key, _)| key.to_string())
+    }
+
+    fn omits(&self, key: &str, codec: &str) -> bool {
+        key.starts_with(&self.prefix) && !self.scopes.iter().any(|scope| scope.contains(key, codec))
     }
 }

@@ -131,7 +131,7 @@ impl Transfers {
         // Cache the local encoding, which the disk needs anyway. If the broadcast has already brought the change, the
         // merge then finds equal bytes and need not decode the peer's copy.
         if let Some(key) = &key {
-            store.encoded_slot(key);
+            store.contents.encoded_slot(key);
         }
         // A disk that is being handed over must not become the only one with a change.
         if store.merge_acked_pair(now, pair, &peer, Some(self.name.clone())) && !self.review.is_handing_over {
@@ -236,7 +236,7 @@ impl Disk {
             return None;
         }
 
-        batch.rows = store.take_rows(is_writable);
+        batch.rows = store.contents.take_rows(is_writable);
         self.next_idle_write = now.mono + IDLE_INTERVAL;
         Some((Work::Write { records: batch.records.clone(), waiters }, Task::Write(batch)))
     }

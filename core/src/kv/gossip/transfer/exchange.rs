@@ -70,8 +70,8 @@ impl Exchange {
         let present = now.unix_secs().max(self.saved_until);
         let latest = present.saturating_add_unsigned(store.config.max_clock_skew.as_secs());
         self.lineage.loads.retain(|load| load.at <= latest);
-        self.lineage.begin_by(store.history_start().min(now.unix_secs()));
-        self.lineage.forget_before(store.kept_since(now), SPREAD_SECS);
+        self.lineage.begin_by(store.contents.history_start().min(now.unix_secs()));
+        self.lineage.forget_before(store.retention().kept_since(now), SPREAD_SECS);
         self.lineage.kept_since = self.lineage.kept_since.min(present);
     }
 
@@ -170,7 +170,7 @@ impl Transfers {
             lineage,
             unloaded: replica.saved.unloaded(),
             has_loaded: replica.saved.has_loaded,
-            rejected: store.rejected(),
+            rejected: store.contents.rejected(),
             run: Some(replica.run),
             seat,
         }
@@ -182,7 +182,7 @@ impl Transfers {
             return Receipt::default();
         };
         self.has_input = true;
-        if delivered.rejected != store.rejected() {
+        if delivered.rejected != store.contents.rejected() {
             replica.may_be_missed = true;
             return Receipt::default();
         }

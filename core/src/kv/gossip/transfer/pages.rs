@@ -8,11 +8,18 @@ use bytes::{Bytes, BytesMut};
 use super::message::{Envelope, MAX_PAGE_KEYS, Page, PageRequest, Summary};
 use crate::cold::ColdSort as _;
 use crate::kv::codec::Scope;
-use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::state::State;
 use crate::kv::gossip::state::key_table::Total;
 use crate::kv::gossip::state::slot::Slot;
+use crate::kv::gossip::{Contents, GossipStore};
 use crate::kv::pair::{STATE_FRAME, append_state};
+
+impl Contents {
+    /// Returns `true` if the scope has any key, even a deleted one.
+    pub(super) fn has_keys(&self, scope: &Scope) -> bool {
+        self.lock().entries.in_scope(scope, "").next().is_some()
+    }
+}
 
 impl GossipStore {
     /// Summarizes the local copy of a scope. The caller fills in the node's standing.
@@ -38,11 +45,6 @@ impl GossipStore {
         let state = self.contents.lock();
         let known = state.entries.in_scope(scope, "").filter(|(_, slot)| existed(slot)).map(|(key, _)| key);
         known.chain(self.only_keyless(&state, scope, "")).count() as u64
-    }
-
-    /// Returns `true` if the scope has any key, even a deleted one.
-    pub(super) fn has_keys(&self, scope: &Scope) -> bool {
-        self.contents.lock().entries.in_scope(scope, "").next().is_some()
     }
 
     /// Builds the request for the page that follows the key `after`. `keys` are the local [next keys](Self::next_keys).

@@ -158,7 +158,7 @@ impl Pass {
 
     /// Returns the lineages at the start, if the pass covers the whole scope and this node has rejected no pair since.
     pub(super) fn intact_lineages(&self, store: &GossipStore) -> Option<&Lineages> {
-        self.lineages.as_ref().filter(|start| start.rejected == store.rejected())
+        self.lineages.as_ref().filter(|start| start.rejected == store.contents.rejected())
     }
 
     /// Returns `true` if the pass has covered the copy that the summary describes. Deleted keys may expire meanwhile,

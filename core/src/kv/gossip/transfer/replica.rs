@@ -319,7 +319,7 @@ impl Replica {
         if pass.position.keys == 0 {
             let ours = self.lineage(now, store);
             let theirs = self.copies.get(&pass.peer).map(|copy| copy.report.clone()).unwrap_or_default();
-            pass.lineages = Some(Lineages { ours, theirs, rejected: store.rejected() });
+            pass.lineages = Some(Lineages { ours, theirs, rejected: store.contents.rejected() });
         }
         self.pass = Some(pass);
     }

@@ -267,12 +267,12 @@ fn only_a_rejection_in_a_page_makes_a_transfer_incomplete() {
     let mut pair = store.shared_pair(&store.list(PREFIX)[0]).unwrap();
     pair.pair.value = Bytes::from_static(b"damaged");
     store.handle(now, crate::kv::gossip::Input::UserMessage(pair.to_bytes()));
-    assert_eq!((store.stats.invalid_value, store.rejected()), (1, 0));
+    assert_eq!((store.stats.invalid_value, store.contents.rejected()), (1, 0));
 
     let mut page = bytes::BytesMut::new();
     crate::kv::pair::append_state(&mut page, &pair.to_bytes());
     store.merge_next(now, &mut GossipStore::begin_page(page.freeze()));
-    assert_eq!(store.rejected(), 1);
+    assert_eq!(store.contents.rejected(), 1);
 }
 
 #[test]

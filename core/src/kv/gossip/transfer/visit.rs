@@ -237,7 +237,7 @@ impl Visit {
         if !copy.is_equal && (sends || copy.summary.keys > 0) {
             let direction = if sends { Direction::Both } else { Direction::Pull };
             let mut pass = Pass::new(now.mono, store, self.peer.name.clone(), copy.summary, direction);
-            pass.lineages = Some(Lineages { ours, theirs: report.clone(), rejected: store.rejected() });
+            pass.lineages = Some(Lineages { ours, theirs: report.clone(), rejected: store.contents.rejected() });
             self.batch.passes.push_back(ScopePass { scope: scope.clone(), pass });
         }
     }

@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::Retention;
 use crate::clock::Now;
 use crate::kv::gossip::state::State;
 use crate::kv::gossip::state::fleet::{Fleet, FleetView};
-use crate::kv::gossip::{GossipConfig, GossipStore, Output};
+use crate::kv::gossip::{Contents, GossipConfig, GossipStore, Output};
 use crate::wire::NodeName;
 
 /// The time that a member may have been away before it was declared dead, in seconds.
@@ -38,18 +39,35 @@ impl GossipConfig {
     }
 }
 
-impl GossipStore {
+impl Contents {
+    /// Returns when this copy began, in Unix seconds, or 0 if it has met a member that keeps no such record.
+    pub(crate) fn history_start(&self) -> i64 {
+        let fleet = &self.lock().fleet;
+        if fleet.has_met_older { 0 } else { fleet.started }
+    }
+}
+
+impl Retention<'_> {
     /// Returns a Unix time in seconds such that a copy from before it may hold values whose removal is forgotten.
     pub(crate) fn kept_since(&self, now: Now) -> i64 {
         self.config.kept_since(now, &self.contents.lock())
     }
 
-    /// Returns when this copy began, in Unix seconds, or 0 if it has met a member that keeps no such record.
-    pub(crate) fn history_start(&self) -> i64 {
-        let fleet = &self.contents.lock().fleet;
-        if fleet.has_met_older { 0 } else { fleet.started }
+    fn report_late(&self, now: Now, returned: BTreeMap<NodeName, i64>) {
+        let age = |time: i64| Duration::from_secs((now.unix_secs() - time).try_into().unwrap_or(0));
+        let mut state = self.contents.lock();
+        let start = now.unix_secs() - self.config.window_secs();
+        let shortened = state.ledger.early_drops.iter().map(|early| early.horizon).max().filter(|time| *time > start);
+        for (member, since) in returned {
+            if since < shortened.map_or(start, |horizon| horizon + DETECTION_SECS) {
+                let window = age(shortened.unwrap_or(start));
+                state.outputs.push_back(Output::ReturnedLate { member, away: age(since), window });
+            }
+        }
     }
+}
 
+impl GossipStore {
     /// Reports the members. Call it at the start, and after every change.
     pub fn set_fleet(&mut self, now: Now, fleet: Fleet) {
         let latest = now.unix_secs().saturating_add_unsigned(self.config.max_clock_skew.as_secs());
@@ -91,7 +109,7 @@ impl GossipStore {
         if lacks_window {
             self.contents.lock().ledger.early_drops.clear();
         } else {
-            self.report_late(now, returned);
+            self.retention().report_late(now, returned);
         }
     }
 
@@ -130,18 +148,5 @@ impl GossipStore {
             }
         }
         self.contents.lock().sweep_by(Some(now.mono));
-    }
-
-    fn report_late(&self, now: Now, returned: BTreeMap<NodeName, i64>) {
-        let age = |time: i64| Duration::from_secs((now.unix_secs() - time).try_into().unwrap_or(0));
-        let mut state = self.contents.lock();
-        let start = now.unix_secs() - self.config.window_secs();
-        let shortened = state.ledger.early_drops.iter().map(|early| early.horizon).max().filter(|time| *time > start);
-        for (member, since) in returned {
-            if since < shortened.map_or(start, |horizon| horizon + DETECTION_SECS) {
-                let window = age(shortened.unwrap_or(start));
-                state.outputs.push_back(Output::ReturnedLate { member, away: age(since), window });
-            }
-        }
     }
 }

@@ -61,7 +61,7 @@ impl Replica {
             (Phase::Rejected(row), _) if self.saved.is_forced => {
                 disk.end_rejections(view.now, view.store, &self.scope);
                 disk.raise(view.now, view.store, Cause::RowSkipped, &self.scope, &row.key);
-                self.end_loading(view.now, view.store, disk);
+                self.resume_writing(view.now, view.store, disk);
             }
             (Phase::Waiting(_), Some(Primary::Central)) => self.replace(view, disk, Reason::CentralPrimary),
             (Phase::Waiting(_), Some(Primary::Gossip)) if self.pass.is_none() => self.apply_verdict(view, disk),
@@ -78,12 +78,12 @@ impl Replica {
                 return self.begin_new(view.now, view.store, disk);
             }
             self.exchange.meet_saved(&self.saved.record.lineage);
-            return self.end_loading(view.now, view.store, disk);
+            return self.resume_writing(view.now, view.store, disk);
         }
 
         let mut lineage = self.exchange.lineage.clone();
         if !view.store.peers.is_empty() {
-            lineage.kept_since = lineage.kept_since.max(view.store.kept_since(view.now));
+            lineage.kept_since = lineage.kept_since.max(view.store.retention().kept_since(view.now));
         }
         let evidence = self.evidence(view, disk, &lineage);
         let has_source = evidence.has_source();
@@ -163,7 +163,7 @@ impl Replica {
                 self.saved.phase = Phase::Rejected(row);
             } else {
                 self.saved.loaded = Some(self.saved.record.clone());
-                self.end_loading(now, store, disk);
+                self.resume_writing(now, store, disk);
             }
             return;
         }
@@ -180,7 +180,8 @@ impl Replica {
         store.update_digests();
     }
 
-    fn end_loading(&mut self, now: Now, store: &GossipStore, disk: &mut Disk) {
+    /// Continues the disk's record, and starts to save changes. The disk's history counts only if no row was rejected.
+    fn resume_writing(&mut self, now: Now, store: &GossipStore, disk: &mut Disk) {
         let record = &mut self.saved.record;
         if !matches!(self.saved.phase, Phase::Rejected(_)) {
             self.exchange.lineage.absorb(&record.lineage);
@@ -218,7 +219,7 @@ impl Replica {
         let time = now.unix_secs();
         let record = Record { scope: self.scope.clone(), id: disk.new_id(), time, contact: time, ..Record::default() };
         self.saved = Saved { phase: Phase::Writing, record, ..Saved::default() };
-        store.rewrite(&self.scope);
+        store.contents.rewrite(&self.scope);
     }
 
     /// Returns the record to write with the keys as they are now.
@@ -231,7 +232,7 @@ impl Replica {
         // The earlier limits stay while the disk has rows that were not loaded.
         record.limits.get_or_insert(Limits::of(&store.config));
         record.hold_secs = disk.remaining_hold(now).as_secs();
-        record.has_keys |= store.has_keys(&self.scope);
+        record.has_keys |= store.contents.has_keys(&self.scope);
         record.has_keys |= store.contents.lock().keyless.in_scope(&self.scope, "").next().is_some();
         record.was_primary |= disk.primary == Some(Primary::Gossip);
         record.doubts = store.contents.lock().doubts.record.part_for(&self.scope.name);

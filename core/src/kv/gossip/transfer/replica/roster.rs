@@ -25,7 +25,7 @@ impl Replica {
 
     /// Returns `true` if the scope has a roster, or needs one.
     pub(crate) fn is_counted(&self, store: &GossipStore) -> bool {
-        self.is_served() && (self.roster().is_some() || store.has_keys(&self.scope))
+        self.is_served() && (self.roster().is_some() || store.contents.has_keys(&self.scope))
     }
 
     pub(crate) fn seat(&self, disk: Option<&Disk>) -> Seat {
