@@ -2,7 +2,8 @@
 //!
 //! A member's view can be partial, for example just after it has started. Several members are therefore read, and the
 //! view with the most live members is used. Views are never merged, because that would hide a split cluster. An item
-//! of `join_members` may lead to another cluster, so its view counts only if it lists a queried process.
+//! of `join_members` may lead to another cluster, whose members may even have the same names. Its view therefore counts
+//! only if it lists a queried process, and only as a last resort if it lacks that process's address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -39,6 +40,14 @@ struct Seed {
 struct Candidate<'s> {
     address: SocketAddr,
     seed: &'s Seed,
+}
+
+/// A member's response.
+struct Reading {
+    route: Route,
+    view: View,
+    /// Whether more than a member's name shows that the view is of the fleet's cluster.
+    is_certain: bool,
 }
 
 /// The settings with which a member is read.
@@ -149,17 +158,16 @@ impl Ports {
         for batch in members.chunks(BATCH) {
             context.contacts.announce("gossip", batch.iter().map(|member| member.address.to_string()));
             let results = join_all(batch.iter().map(|member| self.try_member(context, member)));
-            let mut best: Option<(Route, View)> = None;
+            let rank = |reading: &Reading| (reading.is_certain, reading.view.members.len());
+            let mut best: Option<Reading> = None;
             for result in results.await {
                 match result {
-                    Ok(found) if best.as_ref().is_none_or(|(_, view)| found.1.members.len() > view.members.len()) => {
-                        best = Some(found);
-                    }
+                    Ok(found) if best.as_ref().is_none_or(|best| rank(&found) > rank(best)) => best = Some(found),
                     Ok(_) => {}
                     Err(reason) => errors.push(reason),
                 }
             }
-            if let Some((route, view)) = best {
+            if let Some(Reading { route, view, .. }) = best {
                 self.preferred = Some(route);
                 return Ok(view);
             }
@@ -196,7 +204,7 @@ impl Ports {
     }
 
     /// Tries each transport and label at one address, within one timeout.
-    async fn try_member(&self, context: &Context<'_>, member: &Candidate<'_>) -> Result<(Route, View), String> {
+    async fn try_member(&self, context: &Context<'_>, member: &Candidate<'_>) -> Result<Reading, String> {
         let Candidate { address, seed } = *member;
         let deadline = tokio::time::Instant::now() + context.options.timeout;
         let mut first_error = None;
@@ -204,10 +212,13 @@ impl Ports {
             for label in seed.labels.iter().take_while(|_| tokio::time::Instant::now() < deadline) {
                 let route = Route { address, transport, label: label.clone() };
                 match self.pull(context, &route).await {
-                    Ok(view) if seed.may_be_stale && !self.lists_a_process(&view) => {
-                        return Err(format!("{address}: the member lists none of the queried processes"));
+                    Ok(view) => {
+                        let is_certain = !seed.may_be_stale || !self.addresses.is_disjoint(&view.addresses);
+                        if !is_certain && !self.has_known_name(&view) {
+                            return Err(format!("{address}: the member lists none of the queried processes"));
+                        }
+                        return Ok(Reading { route, view, is_certain });
                     }
-                    Ok(view) => return Ok((route, view)),
                     Err(error) => first_error = first_error.or_else(|| Some(error.to_string())),
                 }
             }
@@ -215,13 +226,10 @@ impl Ports {
         Err(format!("{address}: {}", first_error.unwrap_or_default()))
     }
 
-    fn lists_a_process(&self, view: &View) -> bool {
-        let is_known = |name: &str| self.names.contains(name);
-        !self.addresses.is_disjoint(&view.addresses)
-            || view
-                .members
-                .iter()
-                .any(|one| is_known(&one.name) || without_random_suffix(&one.name).is_some_and(is_known))
+    fn has_known_name(&self, view: &View) -> bool {
+        let mut names =
+            view.members.iter().flat_map(|member| [Some(&*member.name), without_random_suffix(&member.name)]);
+        names.any(|name| name.is_some_and(|name| self.names.contains(name)))
     }
 
     /// Reads the member at `address` with the transport and label that gave the latest view, if there is one.

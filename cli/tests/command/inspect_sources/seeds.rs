@@ -73,9 +73,10 @@ fn a_process_that_only_a_seed_leads_to_is_reported_but_gets_no_vote_and_no_yaml(
 
 #[test]
 fn a_larger_cluster_that_accepts_the_label_is_not_taken_for_the_fleet() {
-    let first = node("theirs-1", "transport: tcp, cluster_label: prod");
+    // As in two namespaces, one of the other cluster's members has the name of ours.
+    let first = node("ours", "transport: tcp, cluster_label: prod");
     let seeds = [gossip_address(&first)];
-    let _second = node("theirs-2", &format!("transport: tcp, cluster_label: prod, join_members: {seeds:?}"));
+    let _second = node("theirs", &format!("transport: tcp, cluster_label: prod, join_members: {seeds:?}"));
     first.eventually(&["members", "--output", "json"], |list| list["members"].as_array().unwrap().len() == 2);
     let ours = Ours::with_seeds(&seeds);
     let run = inspect(&[&ours.process.host]);
