@@ -115,7 +115,11 @@ fn cortex_config(consul: &Mock, gossip: Option<&Agent>) -> String {
     let config = config.replace("localhost:8500", &consul.host);
     // Most of the served rings have one instance.
     let config = config.replace("replication_factor: 3", "replication_factor: 1");
-    let Some(address) = gossip.map(gossip_address) else { return config.replace("store: multi", "store: consul") };
+    let Some(address) = gossip.map(gossip_address) else {
+        let without_seeds =
+            (1..=3).fold(config, |config, host| config.replace(&format!("  - 127.23.4.{host}:7946\n"), ""));
+        return without_seeds.replace("store: multi", "store: consul");
+    };
     let config = (1..=3).fold(config, |config, host| config.replace(&format!("127.23.4.{host}:7946"), &address));
     let port = address.rsplit(':').next().unwrap();
     config.replace("127.23.4.1", "127.0.0.1").replace("_port: 7946", &format!("_port: {port}"))

@@ -30,6 +30,9 @@ const NEW_LABEL: &str = "No cluster_label is included, because some processes ma
 const ONLY_OWN_PROCESSES: &str = "Apply this to all of your own processes, and to none of another cluster. If \
     two clusters have merged, forget each one's instances on the other's ring pages after the last round.";
 
+const STALE_SEEDS: &str = "Until the label is verified, a restart joins any other cluster that a seed leads to and that \
+    accepts it. The seeds were checked only for the queried processes, and not with --gossip or --namespace.";
+
 const REJOIN: &str = "Also set memberlist.rejoin_interval, for example to 1m, so that an evicted member returns.";
 
 const UNUSED_BLOCKS: &str = "This includes blocks that a process does not use now, so that a ring that is turned on \
@@ -264,6 +267,9 @@ pub(super) fn label_round(fleet: &Fleet<'_>, round: LabelRound, label: Option<&s
         ("cluster_label_verification_disabled", (!is_verified).to_string()),
     ];
     let mut notes = vec!["Restart every process with these settings, one at a time, before the next round.".to_owned()];
+    if round != LabelRound::Verify {
+        notes.push(STALE_SEEDS.to_owned());
+    }
     if is_sent && label.is_none() {
         notes.push(format!("Replace {PLACEHOLDER_LABEL} with a name that no other cluster uses."));
     }

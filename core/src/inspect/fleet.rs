@@ -108,10 +108,11 @@ impl<'a> Fleet<'a> {
         self.rings.iter().any(|ring| ring.key == key)
     }
 
-    /// Returns `true` if any of these members is in the observed gossip cluster.
+    /// Returns `true` if any of these members is in the observed gossip cluster. Two clusters may use the same names, so the
+    /// address must be equal too.
     pub(super) fn has_any_member(&self, peers: &[Peer]) -> bool {
         let mut members = self.members.iter().flat_map(|members| members.latest.iter().flatten());
-        members.any(|member| peers.iter().any(|peer| peer.name == member.name))
+        members.any(|member| peers.iter().any(|peer| peer.name == member.name && peer.ip == member.ip))
     }
 
     /// Returns the name under which an outsider is blamed. Another cluster may use the same ids as the fleet.

@@ -49,6 +49,11 @@ impl LabelRound {
         }
     }
 
+    /// Returns `true` if the rounds are equal or adjacent.
+    fn communicates_with(self, other: Self) -> bool {
+        self == other || self.next() == Some(other) || other.next() == Some(self)
+    }
+
     const fn meaning(self) -> &'static str {
         match self {
             Self::None => "no cluster label is set",
@@ -108,14 +113,14 @@ impl Labels {
         }
 
         // Processes that are two rounds apart are already cut off from each other, so the minority joins the majority.
-        let is_split = low != high && low.next() != Some(high);
+        let is_split = !low.communicates_with(high);
         let current = if is_split { processes[processes.len() / 2].round } else { high };
         let is_uniform = low == high;
         for (round, names) in group(processes.iter().map(|one| (one.round, one.node.name()))) {
             let meaning = round.meaning();
             if round != current {
                 check.blame(Closed, names, |_, list| {
-                    let effect = if is_split { ", so they cannot communicate" } else { "" };
+                    let effect = if round.communicates_with(current) { "" } else { ", so they cannot communicate" };
                     format!("{meaning} on {list} (round {round}), while others are in round {current}{effect}")
                 });
             } else if is_uniform && round != LabelRound::Verify {

@@ -234,11 +234,13 @@ impl<'a> Fleet<'a> {
 
     /// Records the seeds that `view` does not list. `--gossip` replaces the seeds, which must not get its credentials.
     async fn check_seeds(&self, inspection: &mut Inspection, view: Option<View>) {
-        if let Some(Gossip::Ports(ports)) = &self.gossip
-            && let Some(view) = view
-            && self.context.access.gossip.is_empty()
-        {
-            inspection.record_seeds(seeds::check(self.context, &self.found, ports, &view).await);
+        let can_check = match &self.gossip {
+            Some(Gossip::Ports(_)) => view.is_some() && self.context.access.gossip.is_empty(),
+            Some(Gossip::Pages(_)) => false,
+            None => self.context.cluster.is_none(),
+        };
+        if can_check {
+            inspection.record_seeds(seeds::check(self.context, &self.found, view.as_ref()).await);
         }
     }
 

@@ -51,11 +51,10 @@ struct Reading {
 }
 
 /// The settings with which a member is read.
-#[derive(Clone)]
-struct Route {
-    address: SocketAddr,
-    transport: TransportKind,
-    label: Label,
+pub(super) struct Route {
+    pub(super) address: SocketAddr,
+    pub(super) transport: TransportKind,
+    pub(super) label: Label,
 }
 
 /// The gossip cluster of a fleet.
@@ -97,10 +96,7 @@ impl Ports {
     fn new(context: &Context<'_>, processes: &[Process]) -> Option<Self> {
         let access = &context.access;
         let gossiping = || processes.iter().filter(|process| process.gossips());
-        let label_of = |process: &Process| {
-            let configured = process.config.process.gossip.label.as_ref().and_then(|label| Label::new(label).ok());
-            access.label.clone().or(configured).unwrap_or(Label::NONE)
-        };
+        let label_of = |process: &Process| label_of(context, process);
         let mut counts: BTreeMap<Vec<u8>, (usize, Label)> = BTreeMap::new();
         for label in gossiping().map(label_of) {
             counts.entry(label.as_bytes().to_vec()).or_insert((0, label)).0 += 1;
@@ -150,7 +146,7 @@ impl Ports {
 
     async fn read(&mut self, context: &Context<'_>) -> Result<View, String> {
         if let Some(route) = &self.preferred
-            && let Ok(view) = self.pull(context, route).await
+            && let Ok(view) = route.pull(context, &self.reader).await
         {
             return Ok(view);
         }
@@ -211,7 +207,7 @@ impl Ports {
         for &transport in &self.transports {
             for label in seed.labels.iter().take_while(|_| tokio::time::Instant::now() < deadline) {
                 let route = Route { address, transport, label: label.clone() };
-                match self.pull(context, &route).await {
+                match route.pull(context, &self.reader).await {
                     Ok(view) => {
                         let is_certain = !seed.may_be_stale || !self.addresses.is_disjoint(&view.addresses);
                         if !is_certain && !self.has_known_name(&view) {
@@ -231,24 +227,27 @@ impl Ports {
             view.members.iter().flat_map(|member| [Some(&*member.name), without_random_suffix(&member.name)]);
         names.any(|name| name.is_some_and(|name| self.names.contains(name)))
     }
+}
 
-    /// Reads the member at `address` with the transport and label that gave the latest view, if there is one.
-    pub(super) async fn read_at(
+impl Route {
+    /// Requests the member's state, within the timeout.
+    pub(super) async fn pull(
         &self,
         context: &Context<'_>,
-        address: SocketAddr,
-    ) -> Option<Result<View, GossipError>> {
-        let route = Route { address, ..self.preferred.clone()? };
-        Some(self.pull(context, &route).await)
-    }
-
-    async fn pull(&self, context: &Context<'_>, route: &Route) -> Result<View, GossipError> {
-        let reader = self.reader.as_ref().map_err(|reason| GossipError::Unreachable(reason.clone()))?;
+        reader: &Result<GossipReader, String>,
+    ) -> Result<View, GossipError> {
+        let reader = reader.as_ref().map_err(|reason| GossipError::Unreachable(reason.clone()))?;
         let limit = context.options.timeout;
-        let state = timeout(limit, reader.read(route.address, route.transport, &route.label)).await;
+        let state = timeout(limit, reader.read(self.address, self.transport, &self.label)).await;
         let GossipState { members, pairs, .. } = state.map_err(|_| {
             GossipError::Unreachable(format!("no complete response within {} (--timeout)", format_duration(limit)))
         })??;
-        Ok(View::new(String::from_utf8_lossy(route.label.as_bytes()).into_owned(), members, pairs))
+        Ok(View::new(String::from_utf8_lossy(self.label.as_bytes()).into_owned(), members, pairs))
     }
+}
+
+/// Returns the label with which a process's cluster is read.
+pub(super) fn label_of(context: &Context<'_>, process: &Process) -> Label {
+    let configured = process.config.process.gossip.label.as_ref().and_then(|label| Label::new(label).ok());
+    context.access.label.clone().or(configured).unwrap_or(Label::NONE)
 }

@@ -6,7 +6,7 @@ use annulus_testkit::cluster::agent::Agent;
 use serde_json::json;
 use tokio::net::TcpSocket;
 
-use super::{Mock, assert_gate, gossip_address, inspect, node, response};
+use super::{Mock, assert_gate, consul, cortex, cortex_config, gossip_address, inspect, node, response};
 
 /// Serves a Mimir process that has finished its migration, and whose gossip port is at `gossip`.
 fn mimir(name: &str, target: &str, gossip: &str, label: &str, seeds: &[String]) -> Mock {
@@ -73,15 +73,25 @@ fn a_process_that_only_a_seed_leads_to_is_reported_but_gets_no_vote_and_no_yaml(
 
 #[test]
 fn a_larger_cluster_that_accepts_the_label_is_not_taken_for_the_fleet() {
-    // As in two namespaces, one of the other cluster's members has the name of ours.
-    let first = node("ours", "transport: tcp, cluster_label: prod");
+    let first = node("theirs-1", "transport: tcp, cluster_label: prod");
     let seeds = [gossip_address(&first)];
-    let _second = node("theirs", &format!("transport: tcp, cluster_label: prod, join_members: {seeds:?}"));
+    let _second = node("theirs-2", &format!("transport: tcp, cluster_label: prod, join_members: {seeds:?}"));
     first.eventually(&["members", "--output", "json"], |list| list["members"].as_array().unwrap().len() == 2);
     let ours = Ours::with_seeds(&seeds);
     let run = inspect(&[&ours.process.host]);
     assert_gate(&run, "islands", "closed", &seeds[0]);
     assert_eq!(run.json()["rings"][0]["instances"], 1);
+}
+
+#[test]
+fn the_first_step_is_blocked_if_the_configured_seeds_lead_to_a_running_cluster() {
+    let other = node("theirs", "transport: tcp");
+    let seed = gossip_address(&other);
+    let config = cortex_config(&consul(), None).replace("  join_members:\n", &format!("  join_members: {seed}\n"));
+    let process = cortex(config, "1-wired");
+    let run = inspect(&[&process.host]);
+    assert_gate(&run, "islands", "closed", "a restart would join");
+    assert_eq!(run.json()["changes"], json!([]));
 }
 
 #[test]

@@ -16,8 +16,11 @@ use crate::migration::GateState::{Closed, Unknown};
 use crate::migration::gates::ISLANDS;
 use crate::plural::counted;
 
-const SEED_REMEDY: &str = "If a seed belongs to another cluster, remove it from join_members. If it is yours, add its \
-    URL, and compare the labels and TLS settings";
+const SEED_REMEDY: &str =
+    "if a seed belongs to another cluster, remove it from join_members. If it is yours, add its URL";
+
+const REJECTED: &str = "the cause may be another label, other TLS settings, or a sidecar in front of a process that does \
+    not gossip. With that process's URL or --http-port, a sidecar does not block";
 
 pub(super) fn evaluate(fleet: &Fleet<'_>) -> Option<GateReport> {
     let seeds = Seeds::of(fleet);
@@ -75,22 +78,28 @@ fn check_unwired(check: &mut Check<'_>, fleet: &Fleet<'_>) {
 fn check_outsiders<'a>(check: &mut Check<'a>, fleet: &Fleet<'a>, nodes: &[Node<'a>], seeds: &Seeds<'a>) {
     let name = |outsider: &Node<'a>| fleet.outsider_name(*outsider);
     check.blame(Closed, seeds.outsiders.iter().map(name), |count, list| {
-        let labels = group(seeds.outsiders.iter().map(|node| (node.process.gossip.sent_label(), name(node))));
-        format!(
-            "only a seed leads to {} outside the cluster: {list}. The labels are {} and {}",
-            counted(count, "process that gossips", "processes that gossip"),
-            list_labels(&by_label(nodes)),
-            list_labels(&labels)
-        )
+        let subject = counted(count, "process that gossips", "processes that gossip");
+        let finding = format!("only a seed leads to {subject} outside the cluster: {list}");
+        let own = by_label(nodes);
+        let other = group(seeds.outsiders.iter().map(|node| (node.process.gossip.sent_label(), name(node))));
+        if own.keys().eq(other.keys()) {
+            return finding;
+        }
+        format!("{finding}. The labels are {} and {}", list_labels(&own), list_labels(&other))
     });
 }
 
 fn check_seeds(check: &mut Check<'_>, seeds: &Seeds<'_>) {
-    if !seeds.outside.is_empty() {
-        // The fault may be on either side, so the seeds are not blamed.
-        let subject = counted(seeds.outside.len(), "seed responds but is", "seeds respond but are");
-        let list = list_names(seeds.outside.iter().map(|seed| seed.address));
-        check.fail(Closed, format!("{subject} not in the gossip cluster with label {:?}: {list}", seeds.label));
+    // The fault may be on either side, so the seeds are not blamed.
+    for (accepted, addresses) in group(seeds.outside.iter().map(|seed| (seed.accepted, seed.address))) {
+        let subject = counted(addresses.len(), "seed responds but is", "seeds respond but are");
+        let finding = format!("{subject} not in the fleet's gossip cluster: {}", list_names(addresses));
+        if accepted {
+            check.fail(Closed, format!("{finding}. The label is accepted there, so a restart would join that cluster"));
+        } else {
+            check.fail(Closed, finding);
+            check.fail(Closed, REJECTED.to_owned());
+        }
     }
     if !seeds.outside.is_empty() || !seeds.outsiders.is_empty() {
         check.fail(Closed, SEED_REMEDY.to_owned());
@@ -98,16 +107,12 @@ fn check_seeds(check: &mut Check<'_>, seeds: &Seeds<'_>) {
     if !seeds.over_limit.is_empty() {
         let subject = counted(seeds.over_limit.len(), "seed was", "seeds were");
         let list = list_names(seeds.over_limit.iter().copied());
-        check.fail(
-            Unknown,
-            format!(
-                "{subject} not checked, because too many seeds are not members: {list}. Shorten join_members, or check \
-                 these seeds and use --override islands=REASON"
-            ),
-        );
+        check.fail(Unknown, format!("{subject} not checked, because too many seeds are not members: {list}"));
+        check.fail(Unknown, "shorten join_members, or check these seeds and use --override islands=REASON".to_owned());
     }
     check.warn(seeds.unreachable.iter().copied(), |count, list| {
-        format!("{} down or could not be checked from here: {list}", counted(count, "seed is", "seeds are"))
+        let subject = counted(count, "seed is", "seeds are");
+        format!("{subject} down, not wired or out of reach from here: {list}. --http-port finds unwired processes")
     });
     check.warn(seeds.idle.iter().copied(), |count, list| {
         let subject = counted(count, "seed accepts", "seeds accept");

@@ -86,17 +86,18 @@ fn placeholder_label_and_missing_rejoin_give_warnings() {
 
 #[test]
 fn seed_blocks_only_if_it_responds_from_outside_the_cluster() {
-    let listing =
-        |name: &str| SeedResponse::Members(vec![Peer { name: name.to_owned(), ip: None, kind: PeerKind::Foreign }]);
+    let listing = |name: &str, ip: &str| {
+        SeedResponse::Members(vec![Peer { name: name.to_owned(), ip: ip.parse().ok(), kind: PeerKind::Foreign }])
+    };
     let mut inspection = World::at(Stage::Sealed).inspect_during(|_, _| {});
     let mut verdict = |response| {
         inspection.record_seeds([("10.0.9.9:7946".to_owned(), Seed { response, processes: Vec::new() })].into());
         inspection.report(&[]).verdict
     };
-    for response in [listing("i1-0badf00d"), SeedResponse::Unreachable, SeedResponse::Skipped] {
+    for response in [listing("i1-0badf00d", "10.0.0.1"), SeedResponse::Unreachable, SeedResponse::Skipped] {
         assert_eq!(verdict(response), Safety::Safe);
     }
-    for response in [listing("other"), SeedResponse::Rejected] {
+    for response in [listing("other", "10.0.0.1"), listing("i1-0badf00d", "10.0.9.9"), SeedResponse::Rejected] {
         assert_eq!(verdict(response), Safety::Unsafe);
     }
     assert_eq!(verdict(SeedResponse::OverLimit), Safety::Unknown);

@@ -174,7 +174,7 @@ gates! {
     SOURCES = "sources", Inspect, EVERY_STEP,
         "Every process and store can be read, and the observation was long enough",
         "Check the address, or [supply it](inspect.md#addresses-and-credentials)";
-    MERGE = "merge", Inspect, EVERY_STEP, "The processes' buckets, endpoints and seeds do not show two clusters",
+    MERGE = "merge", Inspect, EVERY_STEP, "The processes' buckets, endpoints, labels and seeds do not show two clusters",
         "[Label only your own processes, then forget the others](inspect.md#merged-clusters)";
     STAGE = "stage", Inspect, FORWARD,
         "All processes and rings are at one stage, and no store client of an unknown ring is behind them",
