@@ -1,6 +1,7 @@
 //! Handlers that read and write store values as JSON.
 
 mod application;
+mod prefix_watch;
 mod raw;
 
 use std::num::NonZeroUsize;
@@ -58,13 +59,17 @@ impl StoreChange {
 }
 
 pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&["prefix", "watch", "application", "raw"])?;
+    call.allow_only(&["prefix", "watch", "application", "deleted", "raw"])?;
     let prefix = call.parameter("prefix").unwrap_or_default();
     let store = call.node().store();
     let keys = match (call.flag("watch")?, call.flag("application")?) {
+        (true, _) | (_, false) if call.flag("deleted")? => {
+            return Err(ApiError::bad_request("deleted needs application=true, and cannot be combined with watch"));
+        }
         (true, true) => return Err(ApiError::bad_request("watch and application cannot be combined")),
-        (true, false) => return watch(&call, store.watch_prefix(prefix)),
+        (true, false) => return watch(&call, prefix_watch::of_keys(store.watch_prefix(prefix), prefix)),
         (false, _) if call.flag("raw")? => return Err(ApiError::bad_request("raw needs a key, or watch=true")),
+        (false, true) if call.flag("deleted")? => application::deleted_keys(call.node(), prefix),
         (false, true) => application::keys(call.node(), prefix).await?,
         (false, false) => store.list(prefix).await?,
     };

@@ -89,6 +89,13 @@ impl Node {
         let tally = tally.map_err(|_| NotOnDisks::Discarded(key.to_owned()))?;
         if tally.is_enough() { Ok(tally.by.into_keys().collect()) } else { Err(too_few(tally)) }
     }
+
+    /// Returns the deleted keys under `prefix` whose deletes can be confirmed on disks.
+    #[cfg(feature = "http")]
+    pub(crate) fn confirmable_deletes(&self, prefix: &str) -> Vec<String> {
+        let contents = self.system.contents().filter(|_| self.primary_store() == StoreKind::Memberlist);
+        contents.map(|contents| contents.deleted_under(prefix)).unwrap_or_default()
+    }
 }
 
 fn too_few(tally: Tally) -> NotOnDisks {

@@ -54,7 +54,8 @@ impl DeleteArgs {
         ensure!(!self.key.is_empty(), "the prefix is empty; give one such as {JSON_PREFIX}");
         let report = self.select(client).await?;
         if !self.dry_run {
-            self.delete_all(client, &report.deleted).await?;
+            let unconfirmed = self.deleted_earlier(client).await?;
+            self.delete_all(client, &[&report.deleted[..], &unconfirmed].concat()).await?;
         }
 
         let printed = output.print(&report, || report.text());
@@ -75,6 +76,16 @@ impl DeleteArgs {
         Ok(Report { dry_run: self.dry_run, deleted, kept })
     }
 
+    /// Returns the deleted keys that `--disks` must also wait for. An attempt that failed may have left their deletes
+    /// in memory only.
+    async fn deleted_earlier(&self, client: &Client) -> Result<Vec<String>> {
+        if self.disks.parameter().is_none() {
+            return Ok(Vec::new());
+        }
+        let path = format!("{}&{ONLY_VALUES}&deleted=true", prefix_path(&self.key));
+        Ok(client.get::<StoreKeys>(&path).await?.keys.clone())
+    }
+
     async fn delete_all(&self, client: &Client, keys: &[String]) -> Result<()> {
         let mut progress = Progress::new("deleting", Some(keys.len()));
         let mut responses = stream::iter(keys).map(|key| self.delete(client, key)).buffered(CONCURRENT_DELETES);
@@ -82,7 +93,10 @@ impl DeleteArgs {
             let response = responses.next().await.transpose().map_err(explain_unknown_recursion);
             response.with_context(|| {
                 let total = count(keys.len(), "key");
-                format!("the delete stopped at {key:?}, after {} of {total}, and can be repeated", progress.done())
+                format!(
+                    "the delete stopped at {key:?}, with {} of {total} complete, and can be repeated",
+                    progress.done()
+                )
             })?;
             progress.advance(1);
         }

@@ -15,6 +15,18 @@ fn start(directory: &Path) -> Agent {
 }
 
 #[test]
+fn a_repeated_recursive_delete_still_waits_for_the_disks() {
+    let directory = tempfile::tempdir().unwrap();
+    let agent = start(directory.path());
+    agent.text(&["kv", "put", "--raw", "annulus/kv/x/a", "v"]);
+    let delete = |disks| agent.ask(&["kv", "delete", "--recurse", "annulus/kv/x/", "--disks", disks]);
+    for attempt in [delete("2"), delete("2")] {
+        assert!(String::from_utf8_lossy(&attempt.stderr).contains("not on enough disks"), "{attempt:?}");
+    }
+    assert!(delete("1").status.success());
+}
+
+#[test]
 fn a_write_and_a_delete_name_the_disks_that_confirmed_them() {
     let directory = tempfile::tempdir().unwrap();
     let agent = start(directory.path());

@@ -50,7 +50,7 @@ async fn json_entries_are_never_added_to_a_raw_value() {
 
 pub(super) fn keeps_raw_keys_readable(app: &Application) {
     app.run("kv put --raw annulus/kv/db one", 0, &[]);
-    for json in [r#"{"pool":9}"#, r#"{"raw":9}"#, r#"{"raw":null,"pool":9}"#] {
+    for json in [r#"{"pool":9}"#, r#"{"raw":9}"#, r#"{"raw":null}"#, r#"{"raw":null,"pool":9}"#] {
         app.run(&format!("kv put annulus/kv/db {json}"), 1, &["value is raw", "--raw"]);
     }
     app.run(r#"kv put annulus/kv/db {"raw":{"flags":1,"text":"two"}}"#, 0, &["written"]);
@@ -65,6 +65,5 @@ pub(super) fn keeps_raw_keys_readable(app: &Application) {
     app.import(&with_raw, "--overwrite", 0, &["1 replaced"]);
     app.import(&with_json, "--merge", 0, &["1 skipped"]);
     assert_eq!(app.run("kv get --raw annulus/kv/db", 0, &[]), "two");
-    app.run(r#"kv put annulus/kv/db {"raw":null}"#, 0, &["written"]);
     app.run("kv delete annulus/kv/db", 0, &[]);
 }

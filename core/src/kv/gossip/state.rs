@@ -113,6 +113,13 @@ impl Contents {
         self.lock().entries.get(key).is_some_and(|slot| slot.liveness().deleted)
     }
 
+    /// Returns, in order, the deleted keys under a prefix whose tombstones are still retained.
+    #[must_use]
+    pub fn deleted_under(&self, prefix: &str) -> Vec<String> {
+        let state = self.lock();
+        state.entries.under(prefix).filter(|slot| slot.liveness().deleted).map(|slot| slot.name().to_string()).collect()
+    }
+
     /// Returns the part of another store's `copy` of a key that is known to follow the key's last delete here.
     #[must_use]
     pub fn after_last_delete(&self, key: &str, copy: Value) -> Option<Value> {

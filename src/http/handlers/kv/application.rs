@@ -23,6 +23,11 @@ pub(super) async fn keys(node: &Node, prefix: &str) -> Result<Vec<String>, Store
     Ok(keys.into_iter().filter(|key| has_key(node, key)).collect())
 }
 
+/// Returns the application's deleted keys under `prefix` that gossip still remembers, if gossip is the primary store.
+pub(super) fn deleted_keys(node: &Node, prefix: &str) -> Vec<String> {
+    node.confirmable_deletes(prefix).into_iter().filter(|key| has_key(node, key)).collect()
+}
+
 /// Returns `true` if `key` is a name for one of the application's values.
 pub(super) fn has_key(node: &Node, key: &str) -> bool {
     let config = node.config();

@@ -33,7 +33,7 @@ pub(super) fn write(current: Option<&Value>, bytes: &[u8], now: Now) -> Result<V
 
 /// Returns the map that a write of JSON entries has produced. Fails if it would turn a raw value into other content.
 pub(super) fn keep_readable(current: Option<&Value>, edited: JsonMap) -> Result<Value, ApiError> {
-    let must_stay_raw = current.and_then(RawValue::of).is_some() && !edited.is_empty();
+    let must_stay_raw = current.and_then(RawValue::of).is_some();
     let edited = Value::new(edited);
     if must_stay_raw && RawValue::of(&edited).is_none() {
         return Err(ApiError::conflict(
