@@ -112,7 +112,7 @@ fn is_conflicting(one: &EpochId, id: &EpochId) -> bool {
 }
 
 pub(super) fn stage_mismatch(ack: &Ack, stage: Stage) -> Option<String> {
-    (ack.stage != stage).then(|| format!("is at {}, not at {stage}", ack.stage))
+    (ack.stage != stage).then(|| format!("still at {}, not at {stage}", ack.stage))
 }
 
 /// Returns the decision that changes the fleet's goal to `goal`.

@@ -420,7 +420,7 @@ fn text(status: &GuideStatus, names: StoreNames) -> String {
         steps = remaining_steps(&steps, epoch.stage, [epoch.from, epoch.to].map(|store| names.of(store)));
         text += &manual_steps(status, (epoch.from, epoch.to), epoch.stage, names);
         if epoch.stage != epoch.goal || !epoch.reason.is_empty() {
-            text += &format!("{}: {}\n", escape(&epoch.issuer), escape(&epoch.reason));
+            text += &format!("reason from {}: {}\n", escape(&epoch.issuer), escape(&epoch.reason));
         }
     }
     for (step, word) in steps.iter().zip(["next"].into_iter().chain(std::iter::repeat("or"))) {

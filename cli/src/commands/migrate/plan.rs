@@ -329,10 +329,12 @@ impl MigrationPlan {
         let unmeasured =
             if self.estimate.inventory_error.is_some() { ", plus an unknown time for the data" } else { "" };
         let limits = annulus::migration::Patience::default();
+        let has_final_step = self.way.last().is_some_and(|goal| *goal >= Stage::Sealed);
+        let exception = if has_final_step { ". A seal that all have agreed to is never rolled back" } else { "" };
         text + &format!(
             "would take about {} with the usual waits for gates{unmeasured}\n\
              a step is rolled back unless all nodes agree to it within {} of its last progress, and complete it \
-             within {}\n",
+             within {}{exception}\n",
             format_duration(Duration::from_secs(self.takes_s)),
             format_duration(limits.prepare),
             format_duration(limits.commit)
