@@ -184,11 +184,15 @@ impl ShardMachine {
         slot.giver.get_or_insert_with(|| from.clone());
     }
 
+    /// Returns the next plan, in which a shard has the target `to`, or `None` if no plan can have that.
+    pub(super) fn plan_with_target(&self, shard: u32, to: &str) -> Option<Plan> {
+        let fleet = &self.balancer.fleet;
+        self.plan_in_force()?.redirect(fleet, shard, fleet.find(to)?)
+    }
+
     /// Makes a plan that sends a shard back to an instance, and applies it. Returns `false` if no plan can do that.
     pub(super) fn call_off(&mut self, now: Duration, shard: u32, to: &str, reason: &'static str) -> bool {
-        let fleet = &self.balancer.fleet;
-        let next = self.plan_in_force().and_then(|plan| plan.redirect(fleet, shard, fleet.find(to)?));
-        let Some(plan) = next else { return false };
+        let Some(plan) = self.plan_with_target(shard, to) else { return false };
         self.balancer.publish(plan);
         self.outputs.push_back(Output::CalledOff(shard, reason));
         self.place_shards(now);

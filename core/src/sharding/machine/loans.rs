@@ -171,14 +171,16 @@ impl ShardMachine {
         offer.forget_reader(now, &borrower.id);
         self.urgent_for.insert(borrower.id.clone());
 
-        let may_keep = self.weight() > 0 && self.plan_in_force().is_some() && !self.is_target(shard);
+        // If the move cannot be called off, another loan would only be returned again, and no run would ever serve.
+        let may_keep =
+            self.weight() > 0 && !self.is_target(shard) && self.plan_with_target(shard, &self.config.own.id).is_some();
         let slot = &mut self.slots[shard as usize];
         if slot.last.as_ref().is_some_and(|(last, _)| last == borrower) {
             slot.last = Some((self.config.own.clone(), self.config.incarnation));
         }
         slot.fallback = None;
+        slot.giver = may_keep.then(|| self.config.own.id.clone());
         if may_keep {
-            slot.giver = Some(self.config.own.id.clone());
             self.refuse_move(shard, "the target could not fetch the state");
             self.lend(shard, true);
         }

@@ -243,6 +243,8 @@ fn run(seed: u64, leases: bool, faults: Faults) -> Result<usize, String> {
         }
     }
     world.costs.fill(0);
+    // A state that is lent again and again would keep its shard from serving.
+    world.transfers.iter_mut().for_each(Transfers::cut_for_good);
     finish(&mut world, faults)?;
     match world.transfers.map_or(0, |transfers| transfers.used_twice) {
         0 => Ok(plans),

@@ -29,6 +29,11 @@ impl Transfers {
     pub(super) fn with_cuts(cut_chance: f64) -> Self {
         Self { cut_chance, ..Self::default() }
     }
+
+    /// Makes every further request of a borrower fail.
+    pub(super) const fn cut_for_good(&mut self) {
+        self.cut_chance = 1.0;
+    }
 }
 
 /// The next action of a run that has no state yet.
