@@ -145,6 +145,8 @@ impl ShardMachine {
             return;
         }
         let own = self.config.own.id.clone();
+        // Calling off the first move replaces this fact.
+        let has_new_members = !self.balancer.is_replanned;
         for shard in 0..self.config.shards {
             let slot = &self.slots[shard as usize];
             if self.owner(slot).is_some_and(|owner| Some(&owner.id) != slot.giver.as_ref()) {
@@ -157,7 +159,7 @@ impl ShardMachine {
             let has_failed = slot.failed.is_some() && slot.run.is_none() && self.is_target(shard);
             if let Some(reason) = self.drains.refusals.get(&shard).filter(|_| can_stay).map(|refusal| refusal.reason) {
                 // After a join, this node may have more shards than any plan can give it.
-                if !self.call_off(now, shard, &own, reason) && !self.balancer.is_replanned {
+                if !self.call_off(now, shard, &own, reason) && has_new_members {
                     self.slots[shard as usize].giver = None;
                 }
             } else if let Some(fallback) = slot.fallback.clone().filter(|_| has_failed) {

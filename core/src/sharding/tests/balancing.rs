@@ -270,6 +270,18 @@ fn planned_moves_and_crashes_cause_no_overlap_without_leases() {
     holds(false, Faults::Planned);
 }
 
+/// The old owner has twice its share, so it cannot take back a shard whose state is returned.
+#[test]
+fn a_move_that_cannot_be_called_off_ends_despite_a_cut_link() {
+    run(19, false, Faults::Planned).unwrap();
+}
+
+/// Two joins follow each other, and the old owner can call off only some of the first one's moves.
+#[test]
+fn moves_of_a_join_that_cannot_be_called_off_continue_at_once() {
+    run(128, false, Faults::Planned).unwrap();
+}
+
 #[test]
 fn a_fleet_without_leases_settles_after_all_faults() {
     holds(false, Faults::All);
