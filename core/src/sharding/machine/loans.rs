@@ -238,6 +238,17 @@ impl ShardMachine {
     pub(super) fn awaits_lender(&self, shard: u32) -> bool {
         let debt = self.loans.debts.get(&shard).filter(|debt| matches!(debt.stage, Stage::Returning | Stage::Returned));
         debt.and_then(|debt| debt.lender(shard, &self.roster)).is_some_and(|lender| lender.live)
+            || self.is_returned_among_peers(shard)
+    }
+
+    /// Returns `true` if a peer has returned a loan that another peer still lists. A new plan can name this node as the
+    /// target meanwhile, and its run would find no state, because the lender has only the spare.
+    fn is_returned_among_peers(&self, shard: u32) -> bool {
+        let peers = || self.roster.live().filter(|member| member.peer.id != self.config.own.id);
+        let mut returned = peers().filter_map(|peer| peer.claim.notes.loans.borrowed.get(&shard));
+        returned.any(|note| {
+            note.is_returned && peers().any(|lender| lender.claim.notes.loans.lent.get(&shard) == Some(&note.tag))
+        })
     }
 
     pub(super) fn update_debts(&mut self) {

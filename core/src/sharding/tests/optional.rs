@@ -84,28 +84,35 @@ fn a_change_of_members_during_a_waiting_move_waits_only_for_the_backlog_and_caus
     }
 }
 
+/// Moves shards for load while transfers are cut, and checks their states. Returns the number of returned states.
+fn move_with_cuts(seed: u64) -> usize {
+    let mut world = idle(seed, NODES, |world| {
+        world.config.shards = [12, 12, 60][seed as usize % 3];
+        world.config.lease = (seed % 2 == 1).then_some(LEASE);
+        world.config.message_port = Some(1);
+        world.transfers = Some(Transfers::default());
+    });
+    world.transfers = Some(Transfers::with_cuts(0.2));
+    for _ in 0..8 {
+        world.costs = (0..world.config.shards).map(|_| 1000 >> world.rng.random_range(0..9)).collect();
+        occupy_a_node(&mut world);
+        world.advance(ms(10_000));
+    }
+    set_paused(&mut world, 0, true).unwrap();
+    finish(&mut world, Faults::Planned).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+
+    let transfers = world.transfers.unwrap();
+    assert_eq!([transfers.used_twice, transfers.empty_starts], [0, 0], "seed {seed}");
+    transfers.returns
+}
+
 #[test]
 fn a_state_reaches_exactly_one_run_wherever_its_transfer_is_cut() {
-    let mut returns = 0;
-    for seed in seeds(0..repetitions(10, 2000)) {
-        let mut world = idle(seed, NODES, |world| {
-            world.config.shards = [12, 12, 60][seed as usize % 3];
-            world.config.lease = (seed % 2 == 1).then_some(LEASE);
-            world.config.message_port = Some(1);
-            world.transfers = Some(Transfers::default());
-        });
-        world.transfers = Some(Transfers::with_cuts(0.2));
-        for _ in 0..8 {
-            world.costs = (0..world.config.shards).map(|_| 1000 >> world.rng.random_range(0..9)).collect();
-            occupy_a_node(&mut world);
-            world.advance(ms(10_000));
-        }
-        set_paused(&mut world, 0, true).unwrap();
-        finish(&mut world, Faults::Planned).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-
-        let transfers = world.transfers.unwrap();
-        assert_eq!([transfers.used_twice, transfers.empty_starts], [0, 0], "seed {seed}");
-        returns += transfers.returns;
-    }
+    let returns: usize = seeds(0..repetitions(10, 2000)).map(move_with_cuts).sum();
     assert_total!(returns > 20, "only {returns} states were returned");
+}
+
+#[test]
+fn a_third_node_waits_until_the_lender_has_taken_a_returned_state_back() {
+    assert!(move_with_cuts(246) > 0);
 }
