@@ -68,7 +68,8 @@ impl<'a> Seeds<'a> {
             && self.outsiders.iter().all(|node| !node.process.gossip.accepts(label))
     }
 
-    fn unknown_seeds(&self) -> impl Iterator<Item = &OutsideSeed<'a>> {
+    /// Iterates over the seeds that respond from outside the cluster, except those that are processes of the fleet.
+    pub(super) fn unknown_seeds(&self) -> impl Iterator<Item = &OutsideSeed<'a>> {
         self.outside.iter().filter(|seed| !seed.is_in_fleet)
     }
 }

@@ -50,7 +50,7 @@ fn before_wiring(fleet: &Fleet<'_>, seeds: &Seeds<'_>) -> Option<GateReport> {
     if let Some(labels) = conflicting_labels(&fleet.nodes) {
         check.note(format!("these labels would split gossip: {}. Correct them in this step", list_labels(&labels)));
     }
-    if seeds.outside.iter().any(|seed| seed.accepted) || !seeds.over_limit.is_empty() {
+    if seeds.unknown_seeds().any(|seed| seed.accepted) || !seeds.over_limit.is_empty() {
         check_seeds(&mut check, seeds);
     }
     Some(check.finish("the migrating rings do not use gossip yet")).filter(|gate| !gate.messages.is_empty())

@@ -104,6 +104,19 @@ fn seed_blocks_only_if_it_responds_from_outside_the_cluster() {
 }
 
 #[test]
+fn gossiping_seed_blocks_the_first_step_only_if_it_is_not_in_the_fleet() {
+    let mut world = World::at(Stage::Solo);
+    // The process runs memberlist for a ring that its configuration does not reveal.
+    world.members[0].on_scrape = |own| Ok(Metrics { gossip_members: 1, ..own });
+    let mut inspection = world.inspect_during(|_, _| {});
+    for (processes, expected) in [(vec![world.members[0].url()], Safety::Safe), (Vec::new(), Safety::Unsafe)] {
+        let seed = Seed { response: SeedResponse::Members(Vec::new()), processes };
+        inspection.record_seeds([("10.0.0.0:7946".to_owned(), seed)].into());
+        assert_eq!(inspection.report(&[]).verdict, expected);
+    }
+}
+
+#[test]
 fn sidecar_is_excused_only_by_a_process_that_is_known_not_to_gossip() {
     let verdict = |change: fn(&mut Member)| {
         let mut world = World::at(Stage::Flipped);

@@ -145,7 +145,7 @@ impl ShardMachine {
             return;
         }
         let own = self.config.own.id.clone();
-        // Calling off the first move replaces this fact.
+        // Read this before the loop, because each move that is called off sets `is_replanned`.
         let has_new_members = !self.balancer.is_replanned;
         for shard in 0..self.config.shards {
             let slot = &self.slots[shard as usize];
