@@ -13,6 +13,7 @@
 mod afterwards;
 mod balancer;
 mod batch;
+mod call_offs;
 mod clients;
 mod departures;
 mod faults;
@@ -117,6 +118,12 @@ mod slow {
     #[test]
     fn the_regression_seeds_of_the_migration_pass_the_later_phases_too() {
         [305, 426, 465, 466, 531, 574, 777, 840, 1625, 1861].into_iter().for_each(check_all_phases);
+    }
+
+    /// In this seed, a node leaves while a shard is returning to the place that a paused plan gives it.
+    #[test]
+    fn a_rolling_restart_keeps_a_paused_placement() {
+        check_migration(114);
     }
 
     /// In this seed, the old store is down for as long as the tombstone of a replaced node's claim lives.

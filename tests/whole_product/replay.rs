@@ -15,6 +15,10 @@ use tokio::time::Instant;
 use tracing::Level;
 use tracing_subscriber::fmt::format::{FmtSpan, Writer};
 use tracing_subscriber::fmt::time::FormatTime;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+use crate::call_offs::CallOffs;
 
 /// Makes a child process trace this seed.
 const TRACED_SEED: &str = "ANNULUS_TRACED_SEED";
@@ -23,7 +27,8 @@ const TRACED_SEED: &str = "ANNULUS_TRACED_SEED";
 pub(crate) fn check(run: impl FnOnce(u64)) {
     if let Ok(seed) = std::env::var(TRACED_SEED) {
         let log = tracing_subscriber::fmt().with_max_level(Level::TRACE).with_span_events(FmtSpan::NEW);
-        log.with_timer(VirtualTime::default()).with_ansi(false).with_writer(std::io::stderr).init();
+        let log = log.with_timer(VirtualTime::default()).with_ansi(false).with_writer(std::io::stderr);
+        log.finish().with(CallOffs).init();
         return run(seed.parse().unwrap());
     }
     // Odd seeds have the most faults.

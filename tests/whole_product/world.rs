@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 
 use crate::SECOND;
 use crate::balancer::Balancer;
+use crate::call_offs::CallOffs;
 use crate::clients::{Client, Workload};
 use crate::faults::{self, Faults};
 use crate::fleet::{Fleet, LEASE_STORES, NEIGHBOUR, NODES, Neighbour, Setup, Stores, Subject};
@@ -46,12 +47,15 @@ pub(crate) struct World {
     pub(crate) before_rollback: Option<Image>,
     next_lease_move: Duration,
     messages: Messages,
-    owners: Option<Vec<String>>,
+    /// The owners of some keys at the first check.
+    ring_owners: Option<Vec<String>>,
+    shard_owners: Option<Vec<String>>,
     next_owner_check: Duration,
 }
 
 impl World {
     pub(crate) fn start(setup: Setup) -> Self {
+        CallOffs::observe();
         let fleet = Fleet::start(setup);
         let new_oracle = || fleet.cluster.run(async { Oracle::shared() });
         let neighbour =
@@ -72,7 +76,8 @@ impl World {
             requests: Default::default(),
             watches: Default::default(),
             messages: Messages::new(setup.seed),
-            owners: None,
+            ring_owners: None,
+            shard_owners: None,
             next_owner_check: Duration::ZERO,
         };
         world.trace_servers();
@@ -239,7 +244,8 @@ impl World {
 
         let id = &self.fleet.deployment.ids[number];
         id.set(id.get() + 100);
-        self.owners = None;
+        self.ring_owners = None;
+        self.shard_owners = None;
         self.start_node(number);
         self.until("the fleet is complete", |world| world.fleet.is_complete())?;
         self.faults.enabled = faults;
@@ -290,6 +296,12 @@ impl World {
 
     /// Checks that the owners in the ring and in the shard table are the same whenever the fleet has settled.
     fn check_owners(&mut self) -> Result<()> {
+        // A fault can keep a restarted node from taking a shard back, and the plan then changes in spite of the pause.
+        if CallOffs::take() && !self.is_calm() {
+            self.oracle.lock().count("exemption: a move for load was called off during a fault");
+            self.shard_owners = None;
+        }
+
         let now = self.now();
         if self.setup.subject == Subject::OrdinaryOperation || now < self.next_owner_check || !self.is_calm() {
             return Ok(());
@@ -299,15 +311,13 @@ impl World {
         for node in self.fleet.nodes() {
             let ring = node.ring(RING).unwrap();
             let table = table_of(node);
-            let owners_of = |key| {
-                let instance = ring.get(key, Operation::Write).ok()?.ids().collect::<Vec<_>>().join(" ");
-                Some(format!("{instance}, shard on {}", table.as_ref()?.owner(key)?.id))
-            };
-            let keys = (0..12).map(|step| u32::MAX / 12 * step);
-            let owners: Option<Vec<_>> = self.fleet.cluster.run(async { keys.map(owners_of).collect() });
-            let Some(owners) = owners else { anyhow::bail!("at {now:.1?}, {} has a key without an owner", node.id()) };
-            let changed = self.owners.get_or_insert(owners.clone()).iter().zip(&owners).find(|(was, is)| was != is);
-            ensure!(changed.is_none(), "at {now:.1?}, {} sees other owners: {changed:?}", node.id());
+            let in_ring = |key| Some(ring.get(key, Operation::Write).ok()?.ids().collect::<Vec<_>>().join(" "));
+            let in_table = |key| Some(format!("shard on {}", table.as_ref()?.owner(key)?.id));
+            let keys = || (0..12).map(|step| u32::MAX / 12 * step);
+            let cluster = &self.fleet.cluster;
+            check_unchanged(&mut self.ring_owners, cluster.run(async { keys().map(in_ring).collect() }))
+                .and(check_unchanged(&mut self.shard_owners, cluster.run(async { keys().map(in_table).collect() })))
+                .map_err(|error| anyhow::anyhow!("at {now:.1?}, {} {error}", node.id()))?;
         }
         Ok(())
     }
@@ -327,4 +337,12 @@ impl World {
         });
         neighbour.oracle.lock().verdict().map_err(|error| anyhow::anyhow!("in the second cluster {error}"))
     }
+}
+
+/// Compares the owners that a node sees with the `first` ones, or records them as such.
+fn check_unchanged(first: &mut Option<Vec<String>>, seen: Option<Vec<String>>) -> Result<()> {
+    let Some(seen) = seen else { anyhow::bail!("has a key without an owner") };
+    let changed = first.get_or_insert(seen.clone()).iter().zip(&seen).find(|(was, is)| was != is);
+    ensure!(changed.is_none(), "sees other owners: {changed:?}");
+    Ok(())
 }

@@ -127,7 +127,7 @@ impl ShardMachine {
         self.balancer.is_replanned = self.balancer.members.replace(members) == Some(members);
         if !self.balancer.is_replanned {
             self.balancer.planner.record_new_members(now);
-            self.refuse_waiting_moves();
+            self.interrupt_moves(now);
             if previous.is_some() {
                 self.keep_extra_moves_optional(&fleet);
             }

@@ -21,6 +21,8 @@ const CATCH_UP_TIMEOUTS: u32 = 4;
 /// The shortest interval at which a draining shard is checked.
 const FIRST_CHECK: Duration = Duration::from_millis(1);
 
+const INTERRUPTED: &str = "the participants have changed";
+
 /// The new work that a running shard admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
@@ -72,6 +74,21 @@ struct Drain {
     since: Duration,
     /// An observation since the last step.
     backlog: Option<Backlog>,
+    /// Whether the participants have changed during the move.
+    is_interrupted: bool,
+}
+
+impl Drain {
+    const fn new(now: Duration) -> Self {
+        Self { stage: Stage::AwaitingTarget, began: now, since: now, backlog: None, is_interrupted: false }
+    }
+
+    const fn admission(self) -> Admission {
+        match self.stage {
+            Stage::Closed(admission) => admission,
+            _ => Admission::All,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,12 +135,13 @@ impl ShardMachine {
 
     /// Returns `true` if peers must not wait for this node's shards.
     pub(super) fn has_slow_move(&self) -> bool {
-        let is_slow = |drain: &Drain| {
-            drain.stage != Stage::AwaitingTarget && self.now >= drain.began + self.config.handoff_timeout / 10
-        };
         let is_refused = |shard: &u32| self.drains.refusals.contains_key(shard);
         self.rules.has(Rule::PinSlowMoves)
-            && self.drains.moves.iter().any(|(shard, drain)| is_slow(drain) || is_refused(shard))
+            && self.drains.moves.iter().any(|(shard, drain)| self.is_slow(drain) || is_refused(shard))
+    }
+
+    fn is_slow(&self, drain: &Drain) -> bool {
+        drain.stage != Stage::AwaitingTarget && self.now >= drain.began + self.config.handoff_timeout / 10
     }
 
     /// Decides that a shard stays on this node, if its move is optional.
@@ -131,10 +149,24 @@ impl ShardMachine {
         self.drains.refusals.insert(shard, Refusal { until: self.now + self.config.handoff_timeout, reason });
     }
 
-    /// Refuses the moves in progress, because their pins would delay those of a join or a leave.
-    pub(super) fn refuse_waiting_moves(&mut self) {
-        for shard in Vec::from_iter(self.drains.moves.keys().copied()) {
-            self.refuse_move(shard, "the participants have changed");
+    /// Makes the moves in progress wait for their targets again, after a change of the participants.
+    ///
+    /// They are refused once they are slow, because their pins would delay the moves of the join or the leave. Refusing
+    /// quick ones too would let every rolling restart change the plan.
+    pub(super) fn interrupt_moves(&mut self, now: Duration) {
+        for (shard, drain) in self.drains.moves.clone() {
+            if self.is_slow(&drain) {
+                self.refuse_move(shard, INTERRUPTED);
+            } else if drain.stage != Stage::Stopping {
+                self.drains.moves.insert(shard, Drain { is_interrupted: true, ..Drain::new(now) });
+                self.update_admission(shard, drain.admission(), Admission::All);
+            }
+        }
+    }
+
+    fn update_admission(&mut self, shard: u32, old: Admission, new: Admission) {
+        if new != old && self.slots[shard as usize].run.as_ref().is_some_and(|run| run.phase == Phase::Running) {
+            self.outputs.push_back(Output::Admit(shard, new));
         }
     }
 
@@ -180,7 +212,7 @@ impl ShardMachine {
             let is_leaving = self.may_keep(slot) && !self.is_target(shard);
             let phase = slot.run.as_ref().map(|run| run.phase).filter(|_| is_leaving);
             let old = self.drains.moves.remove(&shard);
-            let fresh = Drain { stage: Stage::AwaitingTarget, began: now, since: now, backlog: None };
+            let fresh = Drain::new(now);
             let new = match phase {
                 Some(Phase::Running) if self.drains.refusals.contains_key(&shard) => Some(fresh),
                 Some(Phase::Running) => Some(self.advance_drain(now, shard, old.unwrap_or(fresh), is_pinned)),
@@ -188,14 +220,8 @@ impl ShardMachine {
                 None => None,
             };
 
-            let admission = |drain: Option<Drain>| match drain.map(|drain| drain.stage) {
-                Some(Stage::Closed(admission)) => admission,
-                _ => Admission::All,
-            };
-            let is_running = || self.slots[shard as usize].run.as_ref().is_some_and(|run| run.phase == Phase::Running);
-            if admission(new) != admission(old) && is_running() {
-                self.outputs.push_back(Output::Admit(shard, admission(new)));
-            }
+            let admission = |drain: Option<Drain>| drain.map_or(Admission::All, Drain::admission);
+            self.update_admission(shard, admission(old), admission(new));
             self.drains.moves.extend(new.map(|drain| (shard, drain)));
         }
         self.drains.favoured = self.drains.favoured.filter(|shard| self.needs_favour(*shard));
@@ -223,6 +249,7 @@ impl ShardMachine {
         let Some(target) = slot.target.clone() else { return drain };
         let is_serving = slot.run.as_ref().is_some_and(|run| run.serving_since.is_some());
         match (drain.stage, drain.backlog.take()) {
+            _ if drain.is_interrupted && self.is_slow(&drain) => self.refuse_move(shard, INTERRUPTED),
             (Stage::AwaitingTarget, _) => {
                 if is_serving && self.is_handoff_due(now, shard, &target, false) {
                     drain.stage = Stage::CatchingUp { fewest_tells: usize::MAX };

@@ -98,6 +98,31 @@ fn the_plan_and_a_pause_outlast_all_carriers_and_then_all_other_nodes() {
 }
 
 #[test]
+fn a_quick_rolling_restart_keeps_a_paused_placement() {
+    for seed in seeds(0..repetitions(6, 400)) {
+        let mut world = idle(seed, 4, |_| {});
+        heat(&mut world, 1);
+        world.advance(20 * ROUND);
+        set_paused(&mut world, 0, true).unwrap();
+        world.advance(5 * ROUND);
+        assert!(is_placed_by_load(&world, 0), "seed {seed}");
+        let before = owners(&world);
+
+        for node in 0..4 {
+            world.input(node, Input::Leave);
+            while world.nodes[node].machine.is_some() {
+                world.advance(ms(10));
+            }
+            world.start(node);
+            let pause = world.random(4000);
+            world.advance(pause);
+        }
+        world.advance(20 * ROUND);
+        assert_eq!(owners(&world), before, "seed {seed}");
+    }
+}
+
+#[test]
 fn the_latest_pause_wins_after_a_partition_and_a_slow_clock_can_end_it() {
     let mut world = balanced(3);
     world.nodes[0].isolated_until = world.now + 10 * ROUND;
