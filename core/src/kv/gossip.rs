@@ -58,7 +58,6 @@ pub use self::state::history::{MessageWay, RecordedMessage, RecordedMessages};
 pub use self::state::ledger::ShortWindow;
 pub use self::state::peers::Peer;
 pub(super) use self::state::slot::Slot;
-use self::state::stored::Stored;
 pub use self::state::tombstone_counts::TombstoneCount;
 use super::codec::{Codecs, KeyCodec};
 use super::pair;
@@ -160,8 +159,8 @@ impl GossipStore {
             Input::Tick => {
                 self.sweep(now);
                 self.continue_repetition(now);
-                self.check_reply(now.mono);
-                self.compare_if_due(now);
+                self.repair().check_reply(now.mono);
+                self.repair().compare_if_due(now);
             }
         }
         self.contents.lock().stats = self.stats;
@@ -212,7 +211,7 @@ impl GossipStore {
         f: &mut dyn FnMut(Option<&Value>) -> CasAction,
     ) -> Result<CasOutcome, StoreError> {
         let codec = self.codec(key, "a compare-and-swap")?;
-        let stored = self.begin_operation(key);
+        let stored = self.contents.begin_operation(key);
         let current = stored.as_ref().filter(|stored| !stored.liveness.deleted).map(|stored| &stored.value);
         match f(current) {
             CasAction::Keep => Ok(CasOutcome::Unchanged),
@@ -251,7 +250,7 @@ impl GossipStore {
     /// As for [`GossipStore::cas`].
     pub fn join(&mut self, now: Now, key: &str, delta: &Value) -> Result<CasOutcome, StoreError> {
         let codec = self.codec(key, "a join")?;
-        let stored = self.begin_operation(key);
+        let stored = self.contents.begin_operation(key);
         self.write(now, key, codec, stored, delta, combine::merged).map(Committed::outcome)
     }
 
@@ -272,7 +271,7 @@ impl GossipStore {
             version: slot.version(),
             deleted: slot.liveness().deleted,
             update_time_millis: slot.liveness().millis,
-            size: self.shared_pair(slot.name()).map_or(0, |pair| pair.size()),
+            size: self.sender().shared_pair(slot.name()).map_or(0, |pair| pair.size()),
         };
         slots.into_iter().map(info).collect()
     }
@@ -287,10 +286,6 @@ impl GossipStore {
             reason: error.to_string(),
         })?;
         Ok(codec)
-    }
-
-    fn lookup(&self, key: &str) -> Option<Stored> {
-        self.contents.lookup(key)
     }
 }
 

@@ -177,7 +177,7 @@ impl Disk {
     }
 
     pub(super) fn failed(&mut self, now: Now, store: &GossipStore, reason: String) {
-        store.journal(|journal| journal.end_write(false));
+        store.contents.journal(|journal| journal.end_write(false));
         self.failure = Some(reason);
         self.failures = self.failures.saturating_add(1);
         self.next_check = now.mono + Backoff::new(FIRST_RETRY, LONGEST_RETRY).delay_after(self.failures);

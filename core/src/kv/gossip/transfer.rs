@@ -231,7 +231,7 @@ impl Transfers {
 
     /// Answers a peer's request, whose pairs have been merged.
     pub fn respond(&mut self, now: Now, store: &mut GossipStore, request: &Request) -> Envelope<Response> {
-        store.update_digests();
+        store.repair().update_digests();
         let reports = request.scopes.iter().take(MAX_SCOPES).map(|scope| self.report(now, store, scope)).collect();
         if let Some(delivered) = &request.delivered {
             self.delivered(store, delivered);
@@ -389,7 +389,7 @@ impl Transfers {
         if let Some(record) = &response.doubts {
             self.doubts.pulled(store, &question.peer, record);
         }
-        store.update_digests();
+        store.repair().update_digests();
         let mut reports = response.reports.into_iter();
         for (scope, summary) in question.scopes.iter().zip(response.summaries) {
             let report = reports.next().unwrap_or_default();

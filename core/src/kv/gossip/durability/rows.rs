@@ -61,6 +61,16 @@ impl Contents {
         };
         journal.writing.iter().map(row).collect()
     }
+
+    /// Returns [`Journal::mark`].
+    pub(crate) fn mark(&self) -> u64 {
+        self.journal(|journal| journal.mark)
+    }
+
+    /// Calls `work` with the journal, which starts with the first call.
+    pub(crate) fn journal<T>(&self, work: impl FnOnce(&mut Journal) -> T) -> T {
+        work(self.lock().journal.get_or_insert_default())
+    }
 }
 
 impl GossipStore {
@@ -73,18 +83,8 @@ impl GossipStore {
     /// Builds a message that asks a peer to save the current state of the claimed key on its disk.
     #[must_use]
     pub fn save_request(&self, from: NodeName, claim: &Claim, id: u64) -> Option<Bytes> {
-        let pairs = claim.pairs(self.claimed_state(claim)?);
+        let pairs = claim.pairs(self.sender().claimed_state(claim)?);
         Some(Compact { from, body: CompactMessage::Save { id, pairs } }.encode())
-    }
-
-    /// Returns [`Journal::mark`].
-    pub(crate) fn mark(&self) -> u64 {
-        self.journal(|journal| journal.mark)
-    }
-
-    /// Calls `work` with the journal, which starts with the first call.
-    pub(crate) fn journal<T>(&self, work: impl FnOnce(&mut Journal) -> T) -> T {
-        work(self.contents.lock().journal.get_or_insert_default())
     }
 
     /// Merges a pair from the disk, on which it was written under `limits`.
@@ -92,7 +92,7 @@ impl GossipStore {
         let pair = ExtendedPair::from_bytes(pair).map_err(|_| RowFault::Undecodable)?;
         self.accept_time(now, &pair);
 
-        let has_row = |store: &Self| store.knows(key) || store.keyless(key).is_some();
+        let has_row = |store: &Self| store.knows(key) || store.contents.keyless(key).is_some();
         let was_known = has_row(self);
         let source = Source::Disk { has_lower_limits: limits.exceed(&self.config) };
         let is_known = match self.merge_pair(now, Some(&pair), source) {
@@ -106,9 +106,9 @@ impl GossipStore {
         };
 
         if is_known && !was_known {
-            self.journal(|journal| journal.changed.remove(key));
+            self.contents.journal(|journal| journal.changed.remove(key));
         } else if let Some(codec) = self.codecs.of_key(key) {
-            self.journal(|journal| journal.add(&key.into(), &codec.route));
+            self.contents.journal(|journal| journal.add(&key.into(), &codec.route));
         }
         Ok(())
     }

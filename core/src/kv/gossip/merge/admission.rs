@@ -48,7 +48,7 @@ impl GossipStore {
         self.stats.entries_refused.add(refused);
         if let Some((stored, reply)) = stored.zip(reply) {
             let version = self.contents.lock().last_version;
-            self.broadcast_part(now, key.into(), stored, &reply, version, false);
+            self.sender().broadcast_part(now, key.into(), stored, &reply, version, false);
         }
         let mut state = self.contents.lock();
         state.refused.add(refused);

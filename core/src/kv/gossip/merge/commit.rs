@@ -157,7 +157,7 @@ impl GossipStore {
         let retires = self.digests.record_write(&name, &next.codec, &next.value, next.liveness.deleted);
         match &beats {
             Some(beats) => self.digests.record_beats(beats),
-            None => self.compare_soon(now.mono),
+            None => self.repair().compare_soon(now.mono),
         }
         if !origin.is_quiet && self.recorder().is_enabled() {
             let way = if is_compact { MessageWay::Heartbeats } else { MessageWay::Broadcast };
@@ -190,7 +190,7 @@ impl GossipStore {
         origin: Origin,
     ) -> Result<bool, Rejection> {
         let has_removals =
-            liveness.deleted || !pair.added.old_tombstones.is_empty() || self.keyless(&pair.key).is_some();
+            liveness.deleted || !pair.added.old_tombstones.is_empty() || self.contents.keyless(&pair.key).is_some();
         let is_plain = codec.holds_values() && !has_removals && pair.value.len() <= MAX_PACKED_BYTES;
         if !is_plain || !codec.check_packable(&pair.value).map_err(|_| Rejection::Panicked)? {
             return Ok(false);
@@ -204,8 +204,8 @@ impl GossipStore {
         let packed = Packed::received(codec.route.clone(), &pair.value, version, liveness, horizon);
         let slot = Slot::packed(Arc::from(pair.key.as_str()), packed);
         self.install(now, &slot, origin, None, false);
-        self.update_digest(slot.name(), Some(slot.clone()));
-        self.compare_soon(now.mono);
+        self.repair().update_digest(slot.name(), Some(slot.clone()));
+        self.repair().compare_soon(now.mono);
         Ok(true)
     }
 

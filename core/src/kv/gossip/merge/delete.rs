@@ -22,7 +22,9 @@ impl GossipStore {
     /// the codec has no [empty](crate::kv::Codec::empty) value to substitute. Returns [`StoreError::Refused`] if the
     /// key limit leaves no room to record the delete.
     pub fn delete(&mut self, now: Now, key: &str) -> Result<(), StoreError> {
-        let Some(mut stored) = self.begin_operation(key).or_else(|| self.without_content(key)) else { return Ok(()) };
+        let Some(mut stored) = self.contents.begin_operation(key).or_else(|| self.without_content(key)) else {
+            return Ok(());
+        };
         let earlier = stored.liveness;
         stored.liveness = match stored.codec.holds_values() {
             true => earlier.deleted_at(delete_time(&stored.value, now)),
@@ -51,7 +53,7 @@ impl GossipStore {
             },
             committed => committed,
         };
-        committed.map_err(|error| self.failure(key, &error))?;
+        committed.map_err(|error| error.into_store_error(key, &self.config))?;
         self.settle_keyless(now, key);
         Ok(())
     }

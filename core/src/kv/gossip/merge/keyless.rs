@@ -17,11 +17,12 @@ use super::row::{self, Entries as _, Joined, Row};
 use super::update::Update;
 use crate::clock::Now;
 use crate::kv::codec::{Codec as _, KeyCodec, Route};
+use crate::kv::gossip::spread::Sender;
 use crate::kv::gossip::state::keyless::Keyless;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::stored::{OwnChange, Stored, is_recent};
 use crate::kv::gossip::state::{Origin, State};
-use crate::kv::gossip::{GossipStore, Output};
+use crate::kv::gossip::{Contents, GossipStore, Output};
 use crate::kv::pair::{ExtendedPair, MAX_VALUE_LEN};
 use crate::kv::value::Value;
 use crate::wire::message::UserBroadcast;
@@ -31,29 +32,6 @@ use crate::wire::message::UserBroadcast;
 pub(crate) const QUEUE_SUFFIX: &str = "\0keyless";
 
 impl GossipStore {
-    /// Returns `true` if the keyless tombstones of this type are sent to the members.
-    pub(crate) fn shares_keyless(&self, state: &State, route: &Route) -> bool {
-        state.fleet.shares_keyless(self.config.is_annulus_only(route))
-    }
-
-    pub(crate) fn keyless(&self, key: &str) -> Option<Keyless> {
-        self.contents.lock().keyless.get(key).cloned()
-    }
-
-    /// Returns a key's keyless tombstones if they are sent to the members.
-    pub(crate) fn shared_keyless(&self, key: &str) -> Option<Keyless> {
-        let state = self.contents.lock();
-        state.keyless.get(key).filter(|keyless| self.shares_keyless(&state, &keyless.codec.route)).cloned()
-    }
-
-    pub(super) fn row(&self, key: &str, stored: Option<&Stored>) -> Row<Value> {
-        Row {
-            liveness: stored.map(|stored| stored.liveness).unwrap_or_default(),
-            content: stored.filter(|stored| !stored.liveness.deleted).map(|stored| stored.value.clone()),
-            keyless: self.keyless(key).map(|keyless| keyless.tombstones),
-        }
-    }
-
     /// Merges the keyless tombstones of a peer's pair, after the rest of it.
     pub(super) fn merge_keyless_of(
         &mut self,
@@ -80,21 +58,21 @@ impl GossipStore {
         let Some(codec) = self.codecs.key_codec_with_id(&pair.key, &pair.codec) else { return false };
         let Ok(sent) = decode(&*codec, &pair.added.keyless_tombstones, None) else { return false };
 
-        let stored = self.lookup(&pair.key);
+        let stored = self.contents.lookup(&pair.key);
         let deleted_at = stored.as_ref().map_or(0, |stored| stored.liveness.delete_time());
         let kept_from = self.retention().keyless_kept_from(now);
         let Some(needed) = sent.stamped(|stamp| stamp > deleted_at && stamp >= kept_from) else {
             return false;
         };
         let content = stored.filter(|stored| !stored.liveness.deleted).map(|stored| stored.whole().clone());
-        let mut held = content.into_iter().chain(self.keyless(&pair.key).map(|keyless| keyless.tombstones));
+        let mut held = content.into_iter().chain(self.contents.keyless(&pair.key).map(|keyless| keyless.tombstones));
         let missing = held.try_fold(needed, |missing, held| missing.minus(&held, now));
         missing.is_none_or(|missing| missing.is_empty())
     }
 
     /// Applies or drops a key's keyless tombstones after its liveness has changed without a join of rows.
     pub(super) fn settle_keyless(&mut self, now: Now, key: &str) {
-        if let Some(keyless) = self.keyless(key) {
+        if let Some(keyless) = self.contents.keyless(key) {
             let _ = self.merge_keyless(now, key, &keyless.codec, None, Origin::PEER);
         }
     }
@@ -108,9 +86,9 @@ impl GossipStore {
         tombstones: Option<Value>,
         origin: Origin,
     ) -> Result<Outcome, Rejection> {
-        let stored = self.lookup(key);
+        let stored = self.contents.lookup(key);
         let sent = Row { liveness: Liveness::default(), content: None, keyless: tombstones };
-        let joined = row::join(&self.row(key, stored.as_ref()), &sent, codec, now)?;
+        let joined = row::join(&self.contents.row(key, stored.as_ref()), &sent, codec, now)?;
         let version = self.contents.current_version(key);
         let mut outcome = Outcome::Unchanged;
         if let Some(value) = &joined.added {
@@ -131,12 +109,12 @@ impl GossipStore {
         version: u64,
         origin: Origin,
     ) {
-        let earlier = self.keyless(key);
+        let earlier = self.contents.keyless(key);
         let own_at = if origin.is_local { Some(now.mono) } else { earlier.as_ref().and_then(|one| one.own_at) };
         let is_own = own_at.is_some_and(|at| is_recent(at, now));
 
         // Tombstones that the key could not take, for example because of a limit, stay keyless.
-        let refused = joined.applied.as_ref().and_then(|applied| match self.lookup(key) {
+        let refused = joined.applied.as_ref().and_then(|applied| match self.contents.lookup(key) {
             Some(stored) => applied.minus(stored.whole(), now),
             None => Some(applied.clone()),
         });
@@ -166,18 +144,18 @@ impl GossipStore {
         });
         self.set_keyless(now, &name, next);
         self.fit_keyless(now);
-        let Some(news) = news.filter(|_| self.keyless(key).is_some()) else { return };
+        let Some(news) = news.filter(|_| self.contents.keyless(key).is_some()) else { return };
         if let Some(journal) = &mut self.contents.lock().journal {
             journal.committed(now, &codec.route, origin);
         }
         if !origin.is_quiet {
-            self.broadcast_keyless(key, &news, origin.is_local);
+            self.sender().broadcast_keyless(key, &news, origin.is_local);
         }
     }
 
     /// Makes this node's tombstones a part of its changes to the key, so that their confirmation asks for the key.
     fn adopt_as_own(&mut self, now: Now, key: &str, applied: &Value) {
-        let Some(mut stored) = self.lookup(key) else { return };
+        let Some(mut stored) = self.contents.lookup(key) else { return };
         self.contents.lock().fates.entry(key.into()).or_default().repeated = stored.version;
         stored.own = Some(OwnChange::with(stored.own, applied, &stored.codec, now));
         self.put_back(key, stored);
@@ -192,13 +170,26 @@ impl GossipStore {
         }
 
         self.digests.mark_changed(key);
-        self.compare_soon(now.mono);
+        self.repair().compare_soon(now.mono);
         let route = route.or_else(|| earlier.as_ref().map(|earlier| earlier.codec.route.clone()));
         let mut state = self.contents.lock();
         state.sweep_by(self.config.sweep_interval().map(|interval| now.mono + interval));
         if let Some((journal, route)) = state.journal.as_mut().zip(route) {
             journal.add(key, &route);
         }
+    }
+}
+
+impl Sender<'_> {
+    /// Returns `true` if the keyless tombstones of this type are sent to the members.
+    pub(crate) fn shares_keyless(&self, state: &State, route: &Route) -> bool {
+        state.fleet.shares_keyless(self.config.is_annulus_only(route))
+    }
+
+    /// Returns a key's keyless tombstones if they are sent to the members.
+    pub(crate) fn shared_keyless(&self, key: &str) -> Option<Keyless> {
+        let state = self.contents.lock();
+        state.keyless.get(key).filter(|keyless| self.shares_keyless(&state, &keyless.codec.route)).cloned()
     }
 
     /// Broadcasts some of a key's keyless tombstones, if the members store them.
@@ -217,6 +208,20 @@ impl GossipStore {
             removes: None,
         };
         self.contents.lock().outputs.push_back(Output::Broadcast(broadcast));
+    }
+}
+
+impl Contents {
+    pub(crate) fn keyless(&self, key: &str) -> Option<Keyless> {
+        self.lock().keyless.get(key).cloned()
+    }
+
+    pub(super) fn row(&self, key: &str, stored: Option<&Stored>) -> Row<Value> {
+        Row {
+            liveness: stored.map(|stored| stored.liveness).unwrap_or_default(),
+            content: stored.filter(|stored| !stored.liveness.deleted).map(|stored| stored.value.clone()),
+            keyless: self.keyless(key).map(|keyless| keyless.tombstones),
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use super::update::Update;
 use crate::clock::Now;
 use crate::kv::codec::Codec as _;
 use crate::kv::gossip::state::Origin;
+use crate::kv::gossip::state::keyless::Keyless;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::stored::{OwnChange, Stored};
 use crate::kv::gossip::{Contents, GossipStore, Output};
@@ -66,9 +67,9 @@ impl GossipStore {
         may_create: bool,
     ) -> Result<Option<Value>, StoreError> {
         let codec = self.codec(key, "a join")?;
-        let stored = self.lookup(key);
+        let stored = self.contents.lookup(key);
         let deleted_at = stored.as_ref().map_or(0, |stored| stored.liveness.delete_time());
-        let change = self.unless_removed(now, key, change, at, deleted_at);
+        let change = unless_removed(change, at, deleted_at, self.contents.keyless(key), now);
         let change = change.ok_or_else(|| StoreError::Absent { key: key.to_owned() })?;
 
         if let Some(mut live) = stored.clone().filter(|stored| !stored.liveness.deleted) {
@@ -85,7 +86,7 @@ impl GossipStore {
                 self.write_whole(now, key, codec, stored, &tombstones)?;
             }
         } else if self.write(backdated(now, at), key, codec, stored, &change, combine::merged)?.is_some()
-            && let Some(mut created) = self.lookup(key)
+            && let Some(mut created) = self.contents.lookup(key)
         {
             // The later ones of the writes may need to be repeated after a delete.
             created.own = Some(OwnChange::with(created.own, &change, &created.codec, now));
@@ -94,24 +95,13 @@ impl GossipStore {
         Ok(None)
     }
 
-    /// Returns the part of `change` that no delete or keyless tombstone after `at` has removed.
-    fn unless_removed(&self, now: Now, key: &str, change: &Value, at: i64, deleted_at: i64) -> Option<Value> {
-        // A time in the future comes from a wrong clock, and says nothing about order.
-        let follows = |time: i64| at < time && time <= micros(now);
-        let change = if follows(deleted_at) { later_than(change, deleted_at)? } else { change.clone() };
-        match self.keyless(key).and_then(|keyless| keyless.tombstones.with_stamps(follows)) {
-            Some(tombstones) => change.minus(&tombstones, now),
-            None => Some(change),
-        }
-    }
-
     /// Deletes a key as of `at`, or as of the latest stamp that the delete has `seen`. Keeps all that followed.
     ///
     /// # Errors
     /// As for [`GossipStore::delete`].
     pub fn delete_mirrored(&mut self, now: Now, key: &str, seen: Option<&Value>, at: i64) -> Result<(), StoreError> {
         let at = seen.map_or(at, |seen| delete_time(seen, backdated(now, at)));
-        let stored = self.lookup(key);
+        let stored = self.contents.lookup(key);
         if stored.as_ref().is_some_and(|stored| stored.liveness.delete_time() >= at) {
             return Ok(());
         }
@@ -128,7 +118,7 @@ impl GossipStore {
             return self.merge_own(now, key, &live, &later, deleted.repeated(latest));
         }
         self.merge_own(now, key, &live, &live.value, deleted)?;
-        self.write_whole(now, key, live.codec, self.lookup(key), &later).map(drop)
+        self.write_whole(now, key, live.codec, self.contents.lookup(key), &later).map(drop)
     }
 
     /// Merges a local change that has its own liveness.
@@ -142,7 +132,18 @@ impl GossipStore {
     ) -> Result<(), StoreError> {
         let update = Update { value, bytes: None, liveness, horizon: 0 };
         let merged = self.merge_remote(now, key, stored.codec.clone(), update, Some(stored.clone()), Origin::LOCAL);
-        merged.map(drop).map_err(|_| self.failure(key, &CommitError::Encode))
+        merged.map(drop).map_err(|_| CommitError::Encode.into_store_error(key, &self.config))
+    }
+}
+
+/// Returns the part of `change` that no delete or keyless tombstone after `at` has removed.
+fn unless_removed(change: &Value, at: i64, deleted_at: i64, keyless: Option<Keyless>, now: Now) -> Option<Value> {
+    // A time in the future comes from a wrong clock, and says nothing about order.
+    let follows = |time: i64| at < time && time <= micros(now);
+    let change = if follows(deleted_at) { later_than(change, deleted_at)? } else { change.clone() };
+    match keyless.and_then(|keyless| keyless.tombstones.with_stamps(follows)) {
+        Some(tombstones) => change.minus(&tombstones, now),
+        None => Some(change),
     }
 }
 

@@ -106,22 +106,24 @@ impl Contents {
             fate.is_latest_lost |= is_latest_lost;
         }
     }
-}
 
-impl GossipStore {
     /// Returns a key's state for a local operation. Forgets that the previous operation was discarded, so that a retry
     /// can be confirmed.
     pub(crate) fn begin_operation(&self, key: &str) -> Option<Stored> {
-        if let Some(fate) = self.contents.lock().fates.get_mut(key) {
+        if let Some(fate) = self.lock().fates.get_mut(key) {
             fate.is_latest_lost = false;
         }
         self.lookup(key)
     }
+}
 
+impl GossipStore {
     /// Deletes a key that rule 5 has emptied. This applies only if `copy` was created in the millisecond after its
     /// cutoff, because such a creation may be dated ahead and so may really precede the delete.
     pub(super) fn finish_delete(&mut self, now: Now, key: &str, copy: Liveness) {
-        let Some(stored) = self.lookup(key).filter(|stored| stored.liveness.millis == copy.cutoff + 1) else { return };
+        let Some(stored) = self.contents.lookup(key).filter(|stored| stored.liveness.millis == copy.cutoff + 1) else {
+            return;
+        };
         if stored.value.without_tombstones(None).0.is_empty() {
             let liveness = stored.liveness.deleted_at(0);
             let value = stored.value.clone();
@@ -132,7 +134,7 @@ impl GossipStore {
 
     /// Applies rule 4 after a peer's update has changed the liveness that a live key had `earlier`.
     pub(super) fn follow_delete(&mut self, now: Now, key: &str, earlier: &Stored) {
-        let Some((own, current)) = earlier.own.as_ref().zip(self.lookup(key)) else { return };
+        let Some((own, current)) = earlier.own.as_ref().zip(self.contents.lookup(key)) else { return };
         let deleted_at = current.liveness.delete_time();
         let has_survived = !current.liveness.deleted && !current.liveness.discards(earlier.liveness);
         // The record of the node's changes lasts as long as the content does.
@@ -174,7 +176,7 @@ impl GossipStore {
         let update = Update { value: &change, bytes: None, liveness: current.liveness.repeated(latest), horizon: 0 };
         let _ = self.merge_remote(now, key, current.codec.clone(), update, Some(current), Origin::LOCAL);
         let holds_it = |stored: &Stored| !stored.liveness.deleted && change.minus(stored.whole(), now).is_none();
-        let Some(mut stored) = self.lookup(key).filter(holds_it) else { return false };
+        let Some(mut stored) = self.contents.lookup(key).filter(holds_it) else { return false };
 
         // A further delete is compared with the time of the writes, not with that of their repetition.
         let change = stored.own.and_then(|since| since.change.join(&change, now).ok()).map_or(change, |all| all.value);

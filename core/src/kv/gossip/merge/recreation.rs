@@ -71,14 +71,15 @@ impl GossipStore {
     /// As for [`GossipStore::cas`]. Also returns [`StoreError::Refused`] if the key is a ring or has [`MergingPeers`],
     /// and no ordinary write results in `value`.
     pub fn replace(&mut self, now: Now, key: &str, version: u64, value: Option<&Value>) -> Result<bool, StoreError> {
-        let stored = self.begin_operation(key).filter(|stored| !stored.liveness.deleted && stored.version == version);
+        let stored =
+            self.contents.begin_operation(key).filter(|stored| !stored.liveness.deleted && stored.version == version);
         let Some(stored) = stored else { return Ok(false) };
         let Some(value) = value else { return self.delete(now, key).map(|()| true) };
         let codec = self.codec(key, "a replacement")?;
         if self.all_discard(&codec) {
             let next = Stored { codec, ..stored.restarted(stored.liveness.replaced(now, &stored.codec), now) };
             let committed = self.commit(now, key, next, Merged::whole(value.clone()), None, Origin::LOCAL);
-            committed.map_err(|error| self.failure(key, &error))?;
+            committed.map_err(|error| error.into_store_error(key, &self.config))?;
             self.settle_keyless(now, key);
             return Ok(true);
         }

@@ -70,9 +70,9 @@ impl GossipConfig {
 /// The rules for keeping removals. They edit the copy of a key that the caller passes, and never the stored keys.
 #[derive(Clone, Copy)]
 pub(crate) struct Retention<'a> {
-    pub(super) config: &'a GossipConfig,
+    pub(crate) config: &'a GossipConfig,
     /// For the members' capabilities, and the ledger of old removals.
-    pub(super) contents: &'a Contents,
+    pub(crate) contents: &'a Contents,
 }
 
 impl Retention<'_> {
@@ -145,7 +145,7 @@ impl GossipStore {
             return None;
         }
 
-        let mut stored = self.lookup(&key)?;
+        let mut stored = self.contents.lookup(&key)?;
         let visited = stored.retained.bytes();
         let cut = if has_expired { oldest } else { entries::next_cut(now, oldest) };
         self.retention().fit_tombstones(now, &key, &mut stored, cut);

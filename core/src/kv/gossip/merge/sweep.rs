@@ -106,7 +106,7 @@ impl GossipStore {
     }
 
     pub(crate) fn sweep_key(&mut self, now: Now, key: &str) {
-        let Some(mut stored) = self.lookup(key) else { return };
+        let Some(mut stored) = self.contents.lookup(key) else { return };
         if stored.is_old_delete() || self.retention().can_purge(now, &stored) {
             if self.retention().keeps_delete(now.unix_secs(), &stored.codec, stored.liveness) {
                 self.keep_delete(now, key, stored.codec, stored.liveness, Origin::PEER);
@@ -136,7 +136,7 @@ impl GossipStore {
         state.stats = self.stats;
         drop(state);
         self.digests.forget(key);
-        self.update_digest(&key.into(), None);
+        self.repair().update_digest(&key.into(), None);
         if let Some(purged) = purged {
             self.retention().remember_cutoff(key, &purged);
         }
@@ -158,7 +158,7 @@ impl GossipStore {
     /// Packs a new key without waiting for the sweep, so that a start or a catch-up never holds all values decoded.
     pub(crate) fn pack_early(&mut self, key: &str) {
         let is_unsettled = self.contents.lock().unsettled.contains(key);
-        if is_unsettled && let Some(stored) = self.lookup(key).filter(Stored::is_packable) {
+        if is_unsettled && let Some(stored) = self.contents.lookup(key).filter(Stored::is_packable) {
             self.put_back(key, Stored { settled: true, ..stored });
         }
     }
@@ -167,7 +167,7 @@ impl GossipStore {
     /// sweep. The peer may have dropped one already, and created the entry again with a version that would lose against
     /// it.
     pub(crate) fn lookup_swept(&mut self, now: Now, key: &str) -> Option<Stored> {
-        let mut stored = self.lookup(key)?;
+        let mut stored = self.contents.lookup(key)?;
         if stored.is_old_delete() && !self.retention().keeps_removals(&stored.codec) {
             self.purge(key);
             return None;

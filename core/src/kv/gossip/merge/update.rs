@@ -48,7 +48,7 @@ impl GossipStore {
             return self.join_update(now, key, codec, update, stored, origin);
         }
 
-        let local = self.row(key, stored.as_ref());
+        let local = self.contents.row(key, stored.as_ref());
         let content = (!update.liveness.deleted).then(|| update.value.clone());
         let mut sent = Row { liveness: update.liveness, content, keyless: None };
         let latest = local.liveness.merge(sent.liveness, &codec);

@@ -10,9 +10,10 @@ use super::removals::entries::removes_part;
 use crate::clock::Now;
 use crate::kv::codec::{Codec, KeyCodec};
 use crate::kv::gossip::state::Origin;
+use crate::kv::gossip::state::keyless::Keyless;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::stored::{Stored, new_key};
-use crate::kv::gossip::{GossipStore, Output};
+use crate::kv::gossip::{GossipConfig, GossipStore, Output};
 use crate::kv::pair::MAX_VALUE_LEN;
 use crate::kv::store::{CasOutcome, StoreError, StoreKind};
 use crate::kv::value::{TypeMismatch, Value};
@@ -30,9 +31,9 @@ impl GossipStore {
         let is_missing = stored.as_ref().is_none_or(|stored| stored.liveness.deleted);
         if is_missing && codec.holds_values() && new.removes_only_absent(None, now) {
             // A value of another type must fail as it does in a key that exists.
-            codec.encode(new).map_err(|error| self.failure(key, &error.into()))?;
+            codec.encode(new).map_err(|error| CommitError::from(error).into_store_error(key, &self.config))?;
             let stored = self.merge_keyless(now, key, &codec, Some(new.clone()), Origin::LOCAL);
-            stored.map_err(|_| self.failure(key, &CommitError::Encode))?;
+            stored.map_err(|_| CommitError::Encode.into_store_error(key, &self.config))?;
             return Ok(CasOutcome::Unchanged);
         }
 
@@ -60,17 +61,17 @@ impl GossipStore {
             Some(stored) => Stored { codec, ..stored.clone() },
             None => new_key(codec, incoming.clone(), Liveness::default()),
         };
-        let creation_time = || self.creation_time(now, key, incoming);
+        let created_at = || creation_time(self.contents.keyless(key), incoming, now);
         let merged = match &stored {
             None => {
                 // Timestamp the creation, so that an in-flight delete of an earlier key of this name cannot remove it.
                 let purged = Liveness::purged(self.contents.lock().purged_ahead);
-                next.liveness = purged.created(creation_time(), &rules);
+                next.liveness = purged.created(created_at(), &rules);
                 self.retention().restore_cutoff(now, key, &mut next);
                 combine::first(&*rules, incoming, now)
             }
             Some(stored) if stored.liveness.deleted => {
-                next.liveness = stored.liveness.created(creation_time(), &rules).merge(stored.liveness, &rules);
+                next.liveness = stored.liveness.created(created_at(), &rules).merge(stored.liveness, &rules);
                 if self.all_discard(&rules) || stored.is_old_delete() {
                     next = next.restarted(next.liveness, now);
                     combine::first(&*rules, incoming, now)
@@ -86,36 +87,36 @@ impl GossipStore {
         let merged =
             merged.and_then(|merged| merged.without_expired(stored.as_ref().map(|stored| &stored.value), expired));
         let Some(merged) = merged else { return Ok(None) };
-        let committed =
-            self.commit(now, key, next, merged, None, Origin::LOCAL).map_err(|error| self.failure(key, &error))?;
+        let committed = self
+            .commit(now, key, next, merged, None, Origin::LOCAL)
+            .map_err(|error| error.into_store_error(key, &self.config))?;
         if stored.is_none_or(|stored| stored.liveness.deleted) {
             self.settle_keyless(now, key);
         }
         Ok(Some(committed))
     }
+}
 
-    /// Returns the time for a key's creation. It follows the keyless tombstones that would otherwise remove a part of
-    /// `written`, because this node has seen them, whatever the clocks say.
-    fn creation_time(&self, now: Now, key: &str, written: &Value) -> Now {
-        let Some(keyless) = self.keyless(key).filter(|keyless| removes_part(&keyless.tombstones, written, now)) else {
-            return now;
-        };
-        let after = Duration::from_millis(keyless.latest_micros.unsigned_abs() / 1000 + 1);
-        Now { unix: now.unix.max(after), ..now }
-    }
+/// Returns the time for a key's creation. It follows the `keyless` tombstones that would otherwise remove a part of
+/// `written`, because this node has seen them, whatever the clocks say.
+fn creation_time(keyless: Option<Keyless>, written: &Value, now: Now) -> Now {
+    let Some(keyless) = keyless.filter(|keyless| removes_part(&keyless.tombstones, written, now)) else { return now };
+    let after = Duration::from_millis(keyless.latest_micros.unsigned_abs() / 1000 + 1);
+    Now { unix: now.unix.max(after), ..now }
+}
 
-    pub(crate) fn failure(&self, key: &str, error: &CommitError) -> StoreError {
+impl CommitError {
+    /// Returns the error for the writer of `key`.
+    pub(super) fn into_store_error(self, key: &str, config: &GossipConfig) -> StoreError {
         let store = StoreKind::Memberlist;
         let key = key.to_owned();
-        match *error {
-            CommitError::Encode => StoreError::Type { key, source: TypeMismatch },
-            CommitError::Unreadable(ref error) => StoreError::of_write_check(&key, error),
-            CommitError::Panicked(ref source) => StoreError::Panicked { key, source: source.clone() },
-            CommitError::Exceeds(Limit::Value { size }) => {
-                StoreError::TooLarge { store, key, size, limit: MAX_VALUE_LEN }
-            }
-            CommitError::Exceeds(limit) => {
-                StoreError::Refused { store, operation: "the write", key, reason: limit.reason(&self.config) }
+        match self {
+            Self::Encode => StoreError::Type { key, source: TypeMismatch },
+            Self::Unreadable(error) => StoreError::of_write_check(&key, &error),
+            Self::Panicked(source) => StoreError::Panicked { key, source },
+            Self::Exceeds(Limit::Value { size }) => StoreError::TooLarge { store, key, size, limit: MAX_VALUE_LEN },
+            Self::Exceeds(limit) => {
+                StoreError::Refused { store, operation: "the write", key, reason: limit.reason(config) }
             }
         }
     }

@@ -11,18 +11,18 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 
+use super::Repair;
 use super::sketch::{FIRST_SYMBOLS, MAX_SYMBOLS};
 use crate::clock::Now;
 use crate::kv::codec::Codec;
 use crate::kv::gossip::merge::outcome::Source;
-use crate::kv::gossip::merge::update::Update;
-use crate::kv::gossip::state::Origin;
-use crate::kv::gossip::{GossipStore, MessageWay, Output};
+use crate::kv::gossip::spread::Sender;
+use crate::kv::gossip::{GossipStore, MessageWay, Output, Peer};
 use crate::kv::pair::{ExtendedPair, append_state, read_state};
 use crate::kv::types::digest_map::digest_of;
 use crate::wire::NodeName;
 use crate::wire::compact::Outbound;
-use crate::wire::compact::{Beat, Compact, CompactMessage, Symbol};
+use crate::wire::compact::{Compact, CompactMessage, Symbol};
 
 /// Interval between state comparisons with a peer after the store has changed.
 const COMPARE_INTERVAL_AFTER_CHANGE: Duration = Duration::from_secs(1);
@@ -47,9 +47,6 @@ const MAX_REPAIR_BYTES: usize = 1 << 20;
 
 /// Maximum number of overdue heartbeats listed in one comparison.
 const MAX_STALE_HEARTBEATS: usize = 8;
-
-/// Entry names and timestamps, grouped by key.
-type TimestampsByKey = BTreeMap<Arc<str>, Vec<(Arc<str>, i64)>>;
 
 /// The schedule of this node's periodic state comparisons with peers, and its recent repair requests.
 #[derive(Debug)]
@@ -143,24 +140,28 @@ impl GossipStore {
             CompactMessage::Beats(beats) => {
                 self.stats.beats += beats.len() as u64;
                 let unknown = self.apply_heartbeats(now, beats);
-                self.request_entries(now, &from, unknown);
+                self.repair().request_entries(now, &from, unknown);
             }
-            CompactMessage::Request(digests) => self.send_entries(now, &from, &digests, false),
+            CompactMessage::Request(digests) => self.repair().send_entries(now, &from, &digests, false),
             CompactMessage::Entries { is_response: is_answer, pairs } => {
                 self.handle_entries(now, &from, pairs, is_answer);
             }
-            CompactMessage::Compare { sum, stale } => self.compare(now, &from, sum, stale),
-            CompactMessage::Sketch(symbols) => self.handle_sketch(now, &from, &symbols),
+            CompactMessage::Compare { sum, stale } => {
+                self.repair().answer_heartbeats(&from, &stale);
+                self.apply_heartbeats(now, stale);
+                self.repair().compare(now, &from, sum);
+            }
+            CompactMessage::Sketch(symbols) => self.repair().handle_sketch(now, &from, &symbols),
             CompactMessage::RequestSketch(symbols) => {
                 let symbols = usize::try_from(symbols).unwrap_or(MAX_SYMBOLS).clamp(FIRST_SYMBOLS, MAX_SYMBOLS);
-                self.send_sketch(&from, symbols);
+                self.repair().send_sketch(&from, symbols);
             }
             CompactMessage::Store { id, pairs } => {
                 if read_state(pairs, self.config.max_keys_with_reserve())
                     .extended()
                     .all(|pair| self.merge_acked_pair(now, pair, &from, self.config.node.clone()))
                 {
-                    self.send_compact(&from, CompactMessage::Stored { id, unix_millis: now.unix_millis() });
+                    self.sender().send_compact(&from, CompactMessage::Stored { id, unix_millis: now.unix_millis() });
                 }
             }
             // The transfers handle these if the node has a disk.
@@ -171,6 +172,21 @@ impl GossipStore {
         }
     }
 
+    /// Merges the entries that a peer sent for repair, and replies with any that this node has in a newer version. Does
+    /// not reply if `is_answer` shows that the message is itself a reply.
+    fn handle_entries(&mut self, now: Now, from: &NodeName, pairs: Bytes, is_answer: bool) {
+        let mut newer = Vec::new();
+        for pair in read_state(pairs, self.config.max_keys_with_reserve()).extended() {
+            if !is_answer && let Ok(pair) = &pair {
+                newer.extend(self.repair().newer_than(now, pair));
+            }
+            let _ = self.merge_pair(now, pair.as_ref().ok(), Source::Repair);
+        }
+        self.sender().send_pairs(now, from, newer, true);
+    }
+}
+
+impl Repair<'_> {
     /// Schedules an early comparison, if this node takes part in comparisons.
     pub(crate) fn compare_soon(&mut self, now: Instant) {
         if self.config.node.is_some() {
@@ -193,18 +209,12 @@ impl GossipStore {
             self.digests.stalest(|key| state.entries.get(key)?.open(), now.unix_secs(), MAX_STALE_HEARTBEATS)
         };
         let Some(from) = self.config.node.clone() else { return };
-        self.fallback.await_reply(&self.peers, now.mono, !stale.is_empty());
+        self.fallback.await_reply(self.peers, now.mono, !stale.is_empty());
         let message = Compact { from, body: CompactMessage::Compare { sum: self.digests.sum, stale } }.encode();
         self.contents.lock().outputs.push_back(Output::Send(Outbound::ToRandomPeer(message)));
     }
 
-    fn compare(&mut self, now: Now, from: &NodeName, sum: u64, stale: Vec<Beat>) {
-        let ours = self.newer_heartbeats(&stale);
-        // An empty list acknowledges the comparison.
-        if !ours.is_empty() || self.peer(from).is_some_and(|peer| peer.pages) {
-            self.send_compact(from, CompactMessage::Beats(ours));
-        }
-        self.apply_heartbeats(now, stale);
+    fn compare(&mut self, now: Now, from: &NodeName, sum: u64) {
         if self.is_loading || !self.update_digests() {
             return;
         }
@@ -223,7 +233,7 @@ impl GossipStore {
 
     fn send_sketch(&mut self, to: &NodeName, symbols: usize) {
         let sketch = self.digests.sketch(symbols);
-        self.send_compact(to, CompactMessage::Sketch(sketch.symbols().to_vec()));
+        self.sender.send_compact(to, CompactMessage::Sketch(sketch.symbols().to_vec()));
     }
 
     fn handle_sketch(&mut self, now: Now, from: &NodeName, theirs: &[Symbol]) {
@@ -253,7 +263,7 @@ impl GossipStore {
             // The sketch was too small, so request a larger one. Stop growing at twice as many symbols as there are
             // entries, which is enough to resolve every difference.
             None if theirs.len() * 4 <= MAX_SYMBOLS && theirs.len() < 2 * self.digests.len().max(FIRST_SYMBOLS) => {
-                self.send_compact(from, CompactMessage::RequestSketch((theirs.len() * 4) as u32));
+                self.sender.send_compact(from, CompactMessage::RequestSketch((theirs.len() * 4) as u32));
             }
             None => self.repair_over_streams(Some(from)),
         }
@@ -262,69 +272,8 @@ impl GossipStore {
     /// Returns `true` if this many differences probably exceed one message, and the peer can transfer pages instead.
     fn is_bulky(&self, peer: &NodeName, differences: usize) -> bool {
         let average_size = self.contents.lock().bytes / self.digests.len().max(1);
-        differences.saturating_mul(average_size) > MAX_REPAIR_BYTES && self.peer(peer).is_some_and(|peer| peer.pages)
-    }
-
-    /// Returns the local heartbeats that are newer than the given ones.
-    fn newer_heartbeats(&self, beats: &[Beat]) -> Vec<Beat> {
-        let mut fresher = Vec::new();
-        for (key, beats) in self.by_key(beats).0 {
-            let Some((stored, roll)) = self.lookup(&key).zip(self.digests.roll(&key)) else { continue };
-            let names: Vec<Arc<str>> = beats.iter().map(|(name, _)| name.clone()).collect();
-            let Some(part) = roll.part(&stored.value, &names) else { continue };
-            fresher.extend(roll.timestamps(&part).into_iter().filter(|ours| {
-                beats.iter().any(|(name, date)| self.names(ours.digest, &key, name) && *date < ours.timestamp)
-            }));
-        }
-        fresher
-    }
-
-    fn names(&self, digest: u64, key: &str, name: &str) -> bool {
-        let source = self.digests.source(digest);
-        source.is_some_and(|source| **source.key() == *key && source.entry().is_some_and(|entry| **entry == *name))
-    }
-
-    /// Groups heartbeats by key and entry name. Also returns the digests that match no local entry.
-    fn by_key(&self, beats: &[Beat]) -> (TimestampsByKey, Vec<u64>) {
-        let mut keys = BTreeMap::<_, Vec<_>>::new();
-        let mut unknown = Vec::new();
-        for Beat { digest, timestamp: date } in beats {
-            match self.digests.source(*digest) {
-                Some(source) => {
-                    let Some(name) = source.entry() else { continue };
-                    match keys.get_mut(source.key()) {
-                        Some(names) => names.push((name.clone(), *date)),
-                        None => _ = keys.insert(source.key().clone(), vec![(name.clone(), *date)]),
-                    }
-                }
-                // The sender has an outdated version of the entry.
-                None if self.digests.former(*digest).is_some() => {}
-                None => unknown.push(*digest),
-            }
-        }
-        (keys, unknown)
-    }
-
-    /// Applies the heartbeats that are newer than the stored ones. Returns the digests that match no local entry.
-    fn apply_heartbeats(&mut self, now: Now, mut beats: Vec<Beat>) -> Vec<u64> {
-        beats.retain(|beat| !self.digests.duplicates.has(beat));
-        let (keys, unknown) = self.by_key(&beats);
-        for (key, beats) in keys {
-            let Some(stored) = self.lookup(&key).filter(|stored| !stored.liveness.deleted) else { continue };
-            let change = self.digests.roll(&key).and_then(|roll| roll.change(&stored.value, &beats));
-            let Some(change) = change else { continue };
-            let codec = stored.codec.clone();
-            let liveness = stored.liveness;
-            let version = stored.version;
-            let admission = self.admit(now, &key, &codec, change, Some(&stored), Origin::PEER).ok();
-            let Some(admission) = admission.filter(|admission| !admission.refuses_all()) else { continue };
-            let update = Update { value: &admission.value, bytes: None, liveness, horizon: 0 };
-            if self.merge_remote(now, &key, codec, update, Some(stored), Origin::PEER).is_err() {
-                self.stats.invalid_value += 1;
-            }
-            self.recorder().record_heartbeats(now, &key, version, &beats);
-        }
-        unknown
+        differences.saturating_mul(average_size) > MAX_REPAIR_BYTES
+            && Peer::find(self.peers, peer).is_some_and(|peer| peer.pages)
     }
 
     fn request_entries(&mut self, now: Now, from: &NodeName, digests: Vec<u64>) {
@@ -334,7 +283,7 @@ impl GossipStore {
         }
         if !digests.is_empty() {
             self.stats.asked += digests.len() as u64;
-            self.send_compact(from, CompactMessage::Request(digests));
+            self.sender.send_compact(from, CompactMessage::Request(digests));
         }
     }
 
@@ -345,20 +294,33 @@ impl GossipStore {
             let Some(source) = self.digests.source(*digest).or_else(|| self.digests.former(*digest)) else { continue };
             keys.entry(source.key().clone()).or_default().extend(source.entry().cloned());
         }
-        let parts =
-            keys.into_iter().filter_map(|(key, names)| Some(self.with_readable_copy(&key, self.part(&key, &names)?)));
-        self.send_pairs(now, to, parts.flatten().collect(), is_answer);
+        let parts = keys
+            .into_iter()
+            .filter_map(|(key, names)| Some(self.sender.with_readable_copy(&key, self.part(&key, &names)?)));
+        self.sender.send_pairs(now, to, parts.flatten().collect(), is_answer);
     }
 
     /// Encodes the named entries of a value, or the whole value if it has no per-entry digests.
     fn part(&self, key: &str, names: &[Arc<str>]) -> Option<ExtendedPair> {
-        let live = self.lookup(key).filter(|stored| !stored.liveness.deleted);
-        let Some((stored, roll)) = live.zip(self.digests.roll(key)) else { return self.shared_pair(key) };
+        let live = self.contents.lookup(key).filter(|stored| !stored.liveness.deleted);
+        let Some((stored, roll)) = live.zip(self.digests.roll(key)) else { return self.sender.shared_pair(key) };
         let value = roll.part(&stored.value, names)?;
         stored.pair(key, &value).ok()
     }
 
-    fn send_pairs(&mut self, now: Now, to: &NodeName, parts: Vec<ExtendedPair>, is_answer: bool) {
+    fn newer_than(&self, now: Now, theirs: &ExtendedPair) -> Option<ExtendedPair> {
+        let stored = self.contents.lookup(&theirs.key)?;
+        let Some(roll) = self.digests.roll(&theirs.key).filter(|_| !stored.liveness.deleted) else {
+            let ours = self.sender.shared_pair(&theirs.key)?;
+            return if ours == *theirs { None } else { stored.response_to(theirs, ours, now) };
+        };
+        let names = roll.newer(&stored.value, &stored.codec.decode_sharing(&theirs.value, &stored.value).ok()?);
+        if names.is_empty() { None } else { self.part(&theirs.key, &names) }
+    }
+}
+
+impl Sender<'_> {
+    fn send_pairs(&self, now: Now, to: &NodeName, parts: Vec<ExtendedPair>, is_answer: bool) {
         let mut pairs = BytesMut::new();
         for part in parts {
             if pairs.is_empty() || pairs.len() + part.size() <= MAX_REPAIR_BYTES {
@@ -367,35 +329,12 @@ impl GossipStore {
         }
         if !pairs.is_empty() {
             let pairs = pairs.freeze();
-            self.recorder().record_sent_pairs(now, MessageWay::Repair, &pairs);
+            self.recorder.record_sent_pairs(now, MessageWay::Repair, &pairs);
             self.send_compact(to, CompactMessage::Entries { is_response: is_answer, pairs });
         }
     }
 
-    /// Merges the entries that a peer sent for repair, and replies with any that this node has in a newer version. Does
-    /// not reply if `is_answer` shows that the message is itself a reply.
-    fn handle_entries(&mut self, now: Now, from: &NodeName, pairs: Bytes, is_answer: bool) {
-        let mut newer = Vec::new();
-        for pair in read_state(pairs, self.config.max_keys_with_reserve()).extended() {
-            if !is_answer && let Ok(pair) = &pair {
-                newer.extend(self.newer_than(now, pair));
-            }
-            let _ = self.merge_pair(now, pair.as_ref().ok(), Source::Repair);
-        }
-        self.send_pairs(now, from, newer, true);
-    }
-
-    fn newer_than(&self, now: Now, theirs: &ExtendedPair) -> Option<ExtendedPair> {
-        let stored = self.lookup(&theirs.key)?;
-        let Some(roll) = self.digests.roll(&theirs.key).filter(|_| !stored.liveness.deleted) else {
-            let ours = self.shared_pair(&theirs.key)?;
-            return if ours == *theirs { None } else { stored.response_to(theirs, ours, now) };
-        };
-        let names = roll.newer(&stored.value, &stored.codec.decode_sharing(&theirs.value, &stored.value).ok()?);
-        if names.is_empty() { None } else { self.part(&theirs.key, &names) }
-    }
-
-    fn send_compact(&mut self, to: &NodeName, said: CompactMessage) {
+    pub(super) fn send_compact(&self, to: &NodeName, said: CompactMessage) {
         let Some(from) = self.config.node.clone() else { return };
         let bytes = Compact { from, body: said }.encode();
         self.contents.lock().outputs.push_back(Output::Send(Outbound::ToMember { to: to.clone(), bytes }));

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::Repair;
 use crate::kv::gossip::state::peers::{Peer, Repeats};
 use crate::kv::gossip::{GossipStore, Output};
 use crate::wire::NodeName;
@@ -85,9 +86,11 @@ impl GossipStore {
     }
 
     pub(crate) fn peer(&self, name: &NodeName) -> Option<&Peer> {
-        self.peers.iter().find(|peer| peer.name == *name)
+        Peer::find(&self.peers, name)
     }
+}
 
+impl Repair<'_> {
     /// Repeats a comparison that got no reply, and falls back to streams after several.
     pub(crate) fn check_reply(&mut self, now: Instant) {
         if self.fallback.reply_due.take_if(|due| *due <= now).is_none() {
@@ -107,7 +110,7 @@ impl GossipStore {
 
     /// Records that a peer's checksum is off by `difference`. Returns whether to send it a sketch.
     pub(crate) fn checksum_differs(&mut self, from: &NodeName, difference: u64) -> bool {
-        let Some(pages) = self.peer(from).map(|peer| peer.pages) else { return true };
+        let Some(pages) = Peer::find(self.peers, from).map(|peer| peer.pages) else { return true };
         let repeats = self.fallback.checksums.record(from, difference);
         if pages && repeats >= REPEATS_BEFORE_STREAMS && repeats.is_power_of_two() {
             self.repair_over_streams(Some(from));
@@ -117,7 +120,8 @@ impl GossipStore {
 
     /// Records that a peer's first sketch is off by `difference`. Returns whether to resolve it.
     pub(crate) fn sketch_differs(&mut self, from: &NodeName, difference: u64) -> bool {
-        self.peer(from).is_none_or(|peer| peer.pages) || is_retried(self.fallback.sketches.record(from, difference))
+        Peer::find(self.peers, from).is_none_or(|peer| peer.pages)
+            || is_retried(self.fallback.sketches.record(from, difference))
     }
 
     /// Starts a push/pull, and a transfer with the member `with` or any other.
@@ -125,7 +129,7 @@ impl GossipStore {
         self.comparison.forget_requests();
         self.stats.exchanges += 1;
         self.contents.lock().outputs.push_back(Output::Send(Outbound::PushPull));
-        self.fallback.request_transfer(&self.peers, with);
+        self.fallback.request_transfer(self.peers, with);
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Repair;
 use crate::kv::cbor::earlier_releases::beside_earlier_releases;
 use crate::kv::codec::Codec as _;
 use crate::kv::gossip::state::slot::Slot;
@@ -25,6 +26,13 @@ struct PartDigest {
 }
 
 impl GossipStore {
+    /// Returns a key's digest, unless it is out of date.
+    pub(crate) fn current_digest(&self, key: &str) -> Option<u64> {
+        self.digests.current(&self.contents.lock().entries, key)
+    }
+}
+
+impl Repair<'_> {
     /// Computes the digests of the values that changed. Returns `false` if the work exceeds the budget for one step.
     pub(crate) fn update_digests(&mut self) -> bool {
         let mut room = MAX_DIGEST_BYTES;
@@ -47,11 +55,6 @@ impl GossipStore {
         parts.iter().flatten().map(|part| part.hashed_bytes.max(MIN_KEY_BYTES)).sum()
     }
 
-    /// Returns a key's digest, unless it is out of date.
-    pub(crate) fn current_digest(&self, key: &str) -> Option<u64> {
-        self.digests.current(&self.contents.lock().entries, key)
-    }
-
     fn stored_digest(&self, slot: &mut Slot) -> Option<PartDigest> {
         let bytes = self.compared_bytes(slot)?;
         let digest = digest_of([slot.name().as_bytes(), slot.route().id.as_bytes(), &bytes]) as u64;
@@ -62,7 +65,8 @@ impl GossipStore {
     }
 
     fn keyless_digest(&self, key: &str) -> Option<PartDigest> {
-        let keyless = self.shared_keyless(key).filter(|keyless| self.retention().keeps_removals(&keyless.codec))?;
+        let keyless =
+            self.sender.shared_keyless(key).filter(|keyless| self.retention.keeps_removals(&keyless.codec))?;
         let digest = digest_of([key.as_bytes(), keyless.codec.id().as_bytes(), b"keyless", &keyless.encoded]) as u64;
         Some(PartDigest { digest, hashed_bytes: keyless.encoded.len() })
     }
@@ -71,18 +75,18 @@ impl GossipStore {
     /// window is in force, because nodes otherwise expire them at different times. Keeps `slot` current if it
     /// caches the encoding.
     fn compared_bytes(&self, slot: &mut Slot) -> Option<Bytes> {
-        let has_earlier = self.is_beside_earlier_version();
+        let has_earlier = self.contents.is_beside_earlier_version();
         if let Some(bytes) = slot.packed_without_removals().filter(|_| !has_earlier) {
             return Some(bytes);
         }
 
         let stored = slot.to_stored();
         if stored.liveness.deleted {
-            let is_kept = self.retention().keeps_delete(stored.retained.removed_at, &stored.codec, stored.liveness);
+            let is_kept = self.retention.keeps_delete(stored.retained.removed_at, &stored.codec, stored.liveness);
             return is_kept.then(|| format!("deleted at {}", stored.liveness.millis).into());
         }
 
-        let (compared, left_out) = match self.retention().keeps_removals(&stored.codec) {
+        let (compared, left_out) = match self.retention.keeps_removals(&stored.codec) {
             true => stored.whole().without_tombstones(Some(stored.retained.horizon)),
             false => stored.value.without_tombstones(None),
         };

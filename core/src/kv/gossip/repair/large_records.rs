@@ -4,9 +4,9 @@
 //! grows with the fleet, and differs in most comparisons while shards move. So the peer responds to the first copy with
 //! only what that copy lacks. An application's value is always sent whole, because its old removals travel with it.
 
+use super::Repair;
 use crate::clock::Now;
 use crate::kv::codec::{Codec as _, Scope};
-use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::merge::combine;
 use crate::kv::gossip::merge::receive::decode;
 use crate::kv::gossip::state::liveness::Liveness;
@@ -16,7 +16,7 @@ use crate::kv::pair::ExtendedPair;
 /// The size from which the saved copies are worth decoding the peer's copy twice, in bytes.
 const MIN_BYTES: usize = 8 << 10;
 
-impl GossipStore {
+impl Repair<'_> {
     /// Returns how many of these digests stand for large records.
     pub(super) fn count_large_records(&self, digests: &[u64]) -> usize {
         let sources = digests.iter().filter_map(|digest| self.digests.source(*digest));

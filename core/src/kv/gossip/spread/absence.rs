@@ -16,8 +16,8 @@ impl GossipStore {
     /// Returns the tombstones of this node's recent removal from a missing key, if the members would not store them.
     #[must_use]
     pub fn unshared_removal(&self, now: Now, key: &str) -> Option<Value> {
-        let keyless = self.keyless(key).filter(|keyless| keyless.is_own(now))?;
-        (self.get(key).is_none() && self.shared_keyless(key).is_none()).then_some(keyless.tombstones)
+        let keyless = self.contents.keyless(key).filter(|keyless| keyless.is_own(now))?;
+        (self.get(key).is_none() && self.sender().shared_keyless(key).is_none()).then_some(keyless.tombstones)
     }
 
     /// Returns `true` if a failed member or this node's disk may have keys that no member has in memory.

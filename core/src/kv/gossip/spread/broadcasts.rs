@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Sender;
 use super::duplicates::message_marker;
 use crate::clock::Now;
 use crate::kv::gossip::merge::outcome::{Outcome, Source};
@@ -28,7 +29,9 @@ impl GossipStore {
             self.duplicates.record(mark, self.digests.len());
         }
     }
+}
 
+impl Sender<'_> {
     /// Broadcasts some entries or tombstones of a key.
     pub(crate) fn broadcast_part(
         &self,
@@ -41,7 +44,7 @@ impl GossipStore {
     ) {
         let Ok(pair) = stored.pair(&key, part) else { return };
         let content = part.content();
-        self.recorder().record(now, Direction::Sent, MessageWay::Broadcast, &pair, &content, stored.version);
+        self.recorder.record(now, Direction::Sent, MessageWay::Broadcast, &pair, &content, stored.version);
         let broadcast = UserBroadcast {
             content,
             version,

@@ -8,6 +8,7 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::Sender;
 use crate::clock::Now;
 use crate::kv::codec::Codec as _;
 use crate::kv::gossip::merge::combine;
@@ -91,7 +92,8 @@ impl GossipStore {
         if self.has_keyless_removal(now, key) {
             return Some(Claim { change: None, ..claim });
         }
-        let stored = self.lookup(key).filter(|stored| stored.codec.holds_values() && !stored.liveness.deleted)?;
+        let stored =
+            self.contents.lookup(key).filter(|stored| stored.codec.holds_values() && !stored.liveness.deleted)?;
         let own = stored.own.filter(|own| is_recent(own.last, now))?;
         let (_, tombstones) = own.change.without_tombstones(None);
         (tombstones > 0).then_some(Claim { change: Some(own.change), ..claim })
@@ -100,7 +102,7 @@ impl GossipStore {
     /// Begins the confirmation of a write, or else of this node's last operation on `key`.
     #[must_use]
     pub fn claim(&self, now: Now, key: &str, written: Option<&CasOutcome>) -> Claim {
-        let has_keyless = self.shared_keyless(key).is_some();
+        let has_keyless = self.sender().shared_keyless(key).is_some();
         let state = self.contents.lock();
         let slot = state.entries.get(key);
         let mut claim = Claim {
@@ -130,7 +132,7 @@ impl GossipStore {
     pub fn attempt(&self, claim: &Claim) -> Result<u64, Discarded> {
         let Some(fate) = self.contents.lock().fates.get(&*claim.key).copied() else { return Ok(0) };
         let is_removed = || {
-            let held = self.lookup(&claim.key).zip(claim.change.as_ref());
+            let held = self.contents.lookup(&claim.key).zip(claim.change.as_ref());
             held.is_none_or(|(stored, change)| stored.whole().removal_of(change).is_some())
         };
         let is_up_to = |lost: u64| lost > 0 && claim.version <= lost;
@@ -143,7 +145,7 @@ impl GossipStore {
     /// Builds a message that asks a peer to store a change to one of Annulus's own keys, and to acknowledge it.
     #[must_use]
     pub fn store_request(&self, key: &str, change: &Value, id: u64) -> Option<Bytes> {
-        self.request(id, framed(&self.pair_with(key, change)?))
+        self.sender().request(id, framed(&self.sender().pair_with(key, change)?))
     }
 
     /// Returns `true` if the key has neither the claimed change nor a later one in its place. The caller has then
@@ -153,7 +155,7 @@ impl GossipStore {
     #[must_use]
     pub fn lacks(&self, now: Now, claim: &Claim) -> bool {
         let Some(change) = &claim.change else { return false };
-        let Some(stored) = self.lookup(&claim.key) else { return true };
+        let Some(stored) = self.contents.lookup(&claim.key) else { return true };
         if stored.liveness.deleted || stored.discarded_at.is_some() {
             return false;
         }
@@ -167,36 +169,13 @@ impl GossipStore {
     #[must_use]
     pub fn confirm_request(&self, now: Now, claim: &Claim, id: u64) -> Option<Bytes> {
         let pair = match &claim.change {
-            None => self.claimed_state(claim)?,
+            None => self.sender().claimed_state(claim)?,
             Some(_) if self.lacks(now, claim) => return None,
-            Some(change) => self.with_claimed_keyless(claim, Some(self.pair_with(&claim.key, change)?))?,
+            Some(change) => {
+                self.sender().with_claimed_keyless(claim, Some(self.sender().pair_with(&claim.key, change)?))?
+            }
         };
-        self.request(id, claim.pairs(pair))
-    }
-
-    /// Returns the pair of the claimed key's whole state, which may be its absence.
-    pub(crate) fn claimed_state(&self, claim: &Claim) -> Option<ExtendedPair> {
-        let key = &claim.key;
-        if let Some(slot) = self.contents.slot(key) {
-            return self.with_claimed_keyless(claim, Some(self.contents.with_encoding(slot)?.pair().ok()?));
-        }
-        let absence = || Some(ExtendedPair::absent(key, self.codecs.of_key(key)?.id()));
-        self.with_claimed_keyless(claim, None).or_else(absence)
-    }
-
-    fn with_claimed_keyless(&self, claim: &Claim, pair: Option<ExtendedPair>) -> Option<ExtendedPair> {
-        // The tombstones of a claimed removal become keyless if an earlier delete arrives meanwhile.
-        let keyless = if claim.has_keyless { self.keyless(&claim.key) } else { self.shared_keyless(&claim.key) };
-        with_keyless(&claim.key, pair, keyless)
-    }
-
-    fn pair_with(&self, key: &str, change: &Value) -> Option<ExtendedPair> {
-        let stored = self.lookup(key)?;
-        stored.pair(key, stored.repeatable(change)).ok()
-    }
-
-    fn request(&self, id: u64, pairs: Bytes) -> Option<Bytes> {
-        Some(Compact { from: self.config.node.clone()?, body: CompactMessage::Store { id, pairs } }.encode())
+        self.sender().request(id, claim.pairs(pair))
     }
 
     /// Merges a pair for which `writer` awaits an acknowledgement from the member `local`. Returns `true` if it is due.
@@ -216,7 +195,7 @@ impl GossipStore {
         let response =
             if states_absence { self.response_to_absence(now, &sent) } else { self.merge_claimed(now, &sent) };
         if matches!(response, Response::SendState)
-            && let Some((from, pair)) = local.zip(self.shared_pair(&sent.key))
+            && let Some((from, pair)) = local.zip(self.sender().shared_pair(&sent.key))
         {
             let body = CompactMessage::Entries { is_response: true, pairs: framed(&pair) };
             let bytes = Compact { from, body }.encode();
@@ -233,8 +212,37 @@ impl GossipStore {
         if pair.is_absent() && !pair.added.keyless_tombstones.is_empty() {
             return Response::Acknowledge;
         }
-        let stored = self.lookup(&pair.key).filter(|_| !self.codecs.faults().in_quarantine(&pair.key, now.mono));
+        let stored =
+            self.contents.lookup(&pair.key).filter(|_| !self.codecs.faults().in_quarantine(&pair.key, now.mono));
         stored.map_or(Response::None, |stored| Response::after_merge(now, &stored, pair))
+    }
+}
+
+impl Sender<'_> {
+    /// Returns the pair of the claimed key's whole state, which may be its absence.
+    pub(crate) fn claimed_state(&self, claim: &Claim) -> Option<ExtendedPair> {
+        let key = &claim.key;
+        if let Some(slot) = self.contents.slot(key) {
+            return self.with_claimed_keyless(claim, Some(self.contents.with_encoding(slot)?.pair().ok()?));
+        }
+        let absence = || Some(ExtendedPair::absent(key, self.codecs.of_key(key)?.id()));
+        self.with_claimed_keyless(claim, None).or_else(absence)
+    }
+
+    fn with_claimed_keyless(&self, claim: &Claim, pair: Option<ExtendedPair>) -> Option<ExtendedPair> {
+        // The tombstones of a claimed removal become keyless if an earlier delete arrives meanwhile.
+        let keyless =
+            if claim.has_keyless { self.contents.keyless(&claim.key) } else { self.shared_keyless(&claim.key) };
+        with_keyless(&claim.key, pair, keyless)
+    }
+
+    fn pair_with(&self, key: &str, change: &Value) -> Option<ExtendedPair> {
+        let stored = self.contents.lookup(key)?;
+        stored.pair(key, stored.repeatable(change)).ok()
+    }
+
+    fn request(&self, id: u64, pairs: Bytes) -> Option<Bytes> {
+        Some(Compact { from: self.config.node.clone()?, body: CompactMessage::Store { id, pairs } }.encode())
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+use super::Sender;
 use crate::clock::Now;
 use crate::cold::ColdSort as _;
 use crate::kv::codec::Route;
@@ -89,7 +90,7 @@ impl GossipStore {
     /// out, it is therefore the largest values.
     #[must_use]
     pub fn local_state_within(&self, limit: usize, ours: bool) -> LocalState {
-        self.state_of(limit, |route| ours || !self.config.is_annulus_only(route))
+        self.sender().state_of(limit, |route| ours || !self.config.is_annulus_only(route))
     }
 
     /// Like [`GossipStore::local_state_within`], for a peer that [transfers pages](crate::kv::gossip::transfer). The
@@ -103,9 +104,26 @@ impl GossipStore {
             let mut sizes = values.map(|(key, slot)| key.len() + slot.whole_size()).chain(keyless);
             sizes.try_fold(self.config.first_page_bytes(), usize::checked_sub).is_some()
         };
-        self.state_of(limit, |route| are_few || !route.holds_values())
+        self.sender().state_of(limit, |route| are_few || !route.holds_values())
     }
 
+    /// Encodes the first value after the key `after` that has no cached encoding, and returns its key. If `after` is
+    /// `None`, starts at the first key. A push/pull needs every value encoded, so call this repeatedly beforehand to
+    /// avoid one long pause.
+    #[must_use]
+    pub fn encode_next(&self, after: Option<&str>) -> Option<Arc<str>> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let key = {
+            let state = self.contents.lock();
+            let mut behind = state.entries.starting_at(from);
+            behind.find(|(_, slot)| slot.open().is_some_and(|stored| stored.encoded.is_none()))?.0.clone()
+        };
+        self.contents.encoded_slot(&key);
+        Some(key)
+    }
+}
+
+impl Sender<'_> {
     fn state_of(&self, limit: usize, is_wanted: impl Fn(&Route) -> bool) -> LocalState {
         let mut pairs = Vec::new();
         for key in self.contents.wanted_keys(is_wanted) {
@@ -124,21 +142,6 @@ impl GossipStore {
         }
         left_out.cold_sort_by(|a, b| b.size.cmp(&a.size).then_with(|| b.key.cmp(&a.key)));
         LocalState { bytes: state.freeze(), left_out }
-    }
-
-    /// Encodes the first value after the key `after` that has no cached encoding, and returns its key. If `after` is
-    /// `None`, starts at the first key. A push/pull needs every value encoded, so call this repeatedly beforehand to
-    /// avoid one long pause.
-    #[must_use]
-    pub fn encode_next(&self, after: Option<&str>) -> Option<Arc<str>> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let key = {
-            let state = self.contents.lock();
-            let mut behind = state.entries.starting_at(from);
-            behind.find(|(_, slot)| slot.open().is_some_and(|stored| stored.encoded.is_none()))?.0.clone()
-        };
-        self.contents.encoded_slot(&key);
-        Some(key)
     }
 
     /// Returns the pair that peers get for a key, and caches its encoding.

@@ -41,7 +41,7 @@ impl GossipStore {
     /// Call this after the actor that holds the broadcast queue has died. Otherwise its unsent changes would spread
     /// only at the next push/pull. Also call it when the first member that understands Annulus-only values joins.
     pub fn rebroadcast_own(&mut self, now: Now) {
-        self.compare_soon(now.mono);
+        self.repair().compare_soon(now.mono);
         let mut records = Vec::new();
         let mut values = VecDeque::new();
         let state = self.contents.lock();
@@ -115,17 +115,17 @@ impl GossipStore {
     /// the [key](crate::wire::message::UserBroadcast::key) of the earlier broadcast.
     pub fn rebroadcast(&mut self, now: Now, key: Arc<str>) {
         if let Some(name) = key.strip_suffix(QUEUE_SUFFIX)
-            && let Some(keyless) = self.keyless(name)
+            && let Some(keyless) = self.contents.keyless(name)
         {
-            self.broadcast_keyless(name, &keyless.tombstones, true);
+            self.sender().broadcast_keyless(name, &keyless.tombstones, true);
         }
-        let Some(stored) = self.lookup(&key) else { return };
+        let Some(stored) = self.contents.lookup(&key) else { return };
         let Some(change) = stored.remaining_own_change(now) else { return };
         let change = match combine::expiry(now, self.config.left_timeout) {
             Some(before) => change.without_tombstones(Some(before)).0,
             None => change,
         };
-        self.broadcast_part(now, key, &stored, &change, stored.version, true);
+        self.sender().broadcast_part(now, key, &stored, &change, stored.version, true);
     }
 }
 

@@ -137,9 +137,9 @@ impl History {
 /// Adds messages to the history.
 #[derive(Clone, Copy)]
 pub(crate) struct Recorder<'a> {
-    config: &'a GossipConfig,
-    codecs: &'a Codecs,
-    contents: &'a Contents,
+    pub(crate) config: &'a GossipConfig,
+    pub(crate) codecs: &'a Codecs,
+    pub(crate) contents: &'a Contents,
 }
 
 impl Recorder<'_> {
@@ -227,7 +227,7 @@ impl Recorder<'_> {
 
 impl GossipStore {
     pub(crate) fn recorder(&self) -> Recorder<'_> {
-        Recorder { config: &self.config, codecs: &self.codecs, contents: &self.contents }
+        self.sender().recorder
     }
 
     /// Counts a state sent in a push/pull, and records its keys if the history is enabled.

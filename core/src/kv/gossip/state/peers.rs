@@ -20,6 +20,10 @@ pub struct Peer {
 }
 
 impl Peer {
+    pub(crate) fn find<'a>(peers: &'a [Self], name: &NodeName) -> Option<&'a Self> {
+        peers.iter().find(|peer| peer.name == *name)
+    }
+
     /// Returns the checksum of the member's node id. Without a disk, the member's name stands in for the id.
     pub(crate) fn node(&self) -> u32 {
         self.durable.unwrap_or_else(|| node_checksum(self.name.as_str()))

@@ -60,7 +60,7 @@ fn deliver<V: LwwValue>(cluster: &mut Cluster, number: usize, values: &[V]) {
 
 /// Returns the entries that a node holds, as a reader of type `V` would decode them.
 fn held<V: LwwValue>(cluster: &Cluster, number: usize) -> Vec<V> {
-    let stored = cluster.stores[number].lookup(KEY).unwrap();
+    let stored = cluster.stores[number].contents.lookup(KEY).unwrap();
     let map: LwwMap<V> = serde_cbor::from_slice(&stored.codec.encode(&stored.value).unwrap()).unwrap();
     map.iter().map(|(_, value)| value.clone()).collect()
 }

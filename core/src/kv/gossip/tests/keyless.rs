@@ -23,7 +23,7 @@ fn pull(store: &mut GossipStore, now: Now, from: &GossipStore) {
 }
 
 fn digest(store: &mut GossipStore) -> u64 {
-    assert!(store.update_digests());
+    assert!(store.repair().update_digests());
     store.digests.sum
 }
 
@@ -109,7 +109,7 @@ fn the_oldest_tombstones_give_way_and_never_take_room_from_values() {
         now = now + SECOND;
         remove_absent(&mut store, now, &format!("app/{number}"), "a");
     }
-    assert!(store.keyless("app/0").is_none() && store.keyless("app/199").is_some());
+    assert!(store.contents.keyless("app/0").is_none() && store.contents.keyless("app/199").is_some());
     assert!(!store.contents().short_windows(now).is_empty());
 
     (0..10).for_each(|number| _ = insert(&mut store, now, &format!("app/live-{number}"), "a", 1));

@@ -31,7 +31,7 @@ pub(super) fn sweep(store: &mut GossipStore, now: Now) {
 }
 
 pub(super) fn checksum(store: &mut GossipStore) -> u64 {
-    while !store.update_digests() {}
+    while !store.repair().update_digests() {}
     store.digests.sum
 }
 

@@ -38,7 +38,7 @@ type Replicas = BTreeMap<Scope, Replica>;
 impl Transfers {
     /// Gives the node a disk. Call this before any other input.
     pub fn attach_disk(&mut self, now: Now, store: &GossipStore, disk: Disk) {
-        store.journal(|journal| journal.advance(now));
+        store.contents.journal(|journal| journal.advance(now));
         self.replicas.values_mut().for_each(|replica| disk.attach(&mut replica.saved));
         self.disk = Some(disk);
     }
@@ -105,7 +105,7 @@ impl Transfers {
             }
             (Work::Write { records, waiters }, Outcome::Written) => {
                 disk.succeeded();
-                store.journal(|journal| journal.end_write(true));
+                store.contents.journal(|journal| journal.end_write(true));
                 for record in records {
                     if let Some(replica) = self.replicas.get_mut(&record.scope) {
                         replica.saved.replaced = None;
@@ -148,7 +148,7 @@ impl Transfers {
                 // The disk now answers for this change, even if the node is leaving or has not flipped yet.
                 replica.saved.record.was_primary = true;
                 if !self.review.is_handing_over {
-                    store.journal(|journal| journal.advance(now));
+                    store.contents.journal(|journal| journal.advance(now));
                 }
             }
             None if !self.leaving && self.replicas.values().any(|replica| replica.saved.is_pending()) => return,
@@ -189,7 +189,8 @@ impl Disk {
             return is_due.then_some((Work::Open, Task::Open));
         }
 
-        let has_changes = || self.next_idle_write <= now.mono || store.journal(|journal| !journal.changed.is_empty());
+        let has_changes =
+            || self.next_idle_write <= now.mono || store.contents.journal(|journal| !journal.changed.is_empty());
         let is_awaited = !self.waiters.is_empty() && self.failure.is_none();
         let should_write = is_awaited || (is_due && has_changes());
 
@@ -214,7 +215,7 @@ impl Disk {
             return None;
         }
         self.next_trace = now.mono + TRACE_INTERVAL;
-        let mark = store.journal(|journal| (!journal.changed.is_empty()).then_some(journal.mark))?;
+        let mark = store.contents.journal(|journal| (!journal.changed.is_empty()).then_some(journal.mark))?;
         (self.running.is_none() && mark != self.traced).then_some((Work::Trace { mark }, Task::Trace))
     }
 

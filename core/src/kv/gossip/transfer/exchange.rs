@@ -128,7 +128,7 @@ impl Replica {
         if now.mono >= self.created + REBUILT_AFTER && store.contents.has_values() {
             self.exchange.lineage.rebuilt();
         }
-        self.exchange.lineage.add_marks(self.saved.id().map(|id| (id, store.mark())));
+        self.exchange.lineage.add_marks(self.saved.id().map(|id| (id, store.contents.mark())));
         self.exchange.lineage.clone()
     }
 

@@ -115,7 +115,7 @@ impl OlderFetch {
             Some(missing) => CompactMessage::Request(missing.iter().copied().take(self.batch).collect()),
             None => match self.request_by_name(store) {
                 Some(request) => request,
-                None if store.update_digests() => CompactMessage::RequestSketch(MAX_SYMBOLS as u32),
+                None if store.repair().update_digests() => CompactMessage::RequestSketch(MAX_SYMBOLS as u32),
                 None => return None,
             },
         };
@@ -163,7 +163,7 @@ impl OlderFetch {
 
     /// Finds the missing digests, if the member's sketch is large enough.
     fn resolve(&mut self, store: &mut GossipStore, symbols: &[Symbol]) {
-        if self.request.is_some() || self.missing.is_some() || !store.update_digests() {
+        if self.request.is_some() || self.missing.is_some() || !store.repair().update_digests() {
             return;
         }
         let mut sketch = store.digests.sketch(symbols.len());
@@ -202,7 +202,7 @@ impl OlderFetch {
         self.reply_due = None;
 
         let Some(missing) = &mut self.missing else { return };
-        store.update_digests();
+        store.repair().update_digests();
         let has_arrived = |digest: &u64| arrived.contains(digest) || store.digests.source(*digest).is_some();
         let mut delivered: Vec<u64> = missing.iter().copied().filter(has_arrived).collect();
         // A pair does not show its digest if the key has changed since. Only the reply to a single request does.

@@ -8,6 +8,7 @@ use bytes::{Bytes, BytesMut};
 use super::message::{Envelope, MAX_PAGE_KEYS, Page, PageRequest, Summary};
 use crate::cold::ColdSort as _;
 use crate::kv::codec::Scope;
+use crate::kv::gossip::spread::Sender;
 use crate::kv::gossip::state::State;
 use crate::kv::gossip::state::key_table::Total;
 use crate::kv::gossip::state::slot::Slot;
@@ -25,7 +26,8 @@ impl GossipStore {
     /// Summarizes the local copy of a scope. The caller fills in the node's standing.
     pub(super) fn summary(&self, scope: &Scope) -> Summary {
         let state = self.contents.lock();
-        let keyless = self.only_keyless(&state, scope, "").map(|key| Total::of_key(state.entries.digest(key)));
+        let sender = self.sender();
+        let keyless = sender.only_keyless(&state, scope, "").map(|key| Total::of_key(state.entries.digest(key)));
         let total = keyless.fold(state.entries.total(scope), Total::plus);
         let is_in_scope =
             |key: &Arc<str>| state.entries.get(key).is_none_or(|slot| scope.contains(key, &slot.route().id));
@@ -37,14 +39,6 @@ impl GossipStore {
             max_bytes: self.config.max_bytes as u64,
             ..Summary::default()
         }
-    }
-
-    /// Counts the keys of a scope, including deleted ones, but not those created after `unix_millis`.
-    pub(super) fn keys_as_of(&self, scope: &Scope, unix_millis: i64) -> u64 {
-        let existed = |slot: &Slot| slot.liveness().deleted || slot.liveness().millis <= unix_millis;
-        let state = self.contents.lock();
-        let known = state.entries.in_scope(scope, "").filter(|(_, slot)| existed(slot)).map(|(key, _)| key);
-        known.chain(self.only_keyless(&state, scope, "")).count() as u64
     }
 
     /// Builds the request for the page that follows the key `after`. `keys` are the local [next keys](Self::next_keys).
@@ -63,18 +57,28 @@ impl GossipStore {
         let known: BTreeSet<u64> = request.digests.iter().copied().take(MAX_PAGE_KEYS).collect();
         let wanted = known.iter().copied().filter(|digest| self.digests.source(*digest).is_none()).collect();
 
-        let mut keys = self.next_keys(&request.scope, &request.after);
+        let mut keys = self.sender().next_keys(&request.scope, &request.after);
         keys.retain(|key| request.until.as_deref().is_none_or(|until| **key <= *until));
         let differs = |key: &&Arc<str>| self.current_digest(key).is_none_or(|digest| !known.contains(&digest));
         let mut unsent: VecDeque<Arc<str>> = keys.iter().filter(differs).cloned().collect();
 
         let max_bytes = usize::try_from(request.max_bytes).unwrap_or(usize::MAX).min(self.config.page_bytes);
-        let pairs = self.take_pairs(&mut unsent, max_bytes);
+        let pairs = self.sender().take_pairs(&mut unsent, max_bytes);
 
         let is_partial = !unsent.is_empty() || keys.len() == MAX_PAGE_KEYS;
         keys.retain(|key| unsent.front().is_none_or(|first| key < first));
         let last = if is_partial { keys.last().map(ToString::to_string) } else { request.until.clone() };
         Envelope { header: Page { last, keys: keys.len() as u64, wanted, ..Page::default() }, pairs }
+    }
+}
+
+impl Sender<'_> {
+    /// Counts the keys of a scope, including deleted ones, but not those created after `unix_millis`.
+    pub(super) fn keys_as_of(&self, scope: &Scope, unix_millis: i64) -> u64 {
+        let existed = |slot: &Slot| slot.liveness().deleted || slot.liveness().millis <= unix_millis;
+        let state = self.contents.lock();
+        let known = state.entries.in_scope(scope, "").filter(|(_, slot)| existed(slot)).map(|(key, _)| key);
+        known.chain(self.only_keyless(&state, scope, "")).count() as u64
     }
 
     /// Removes keys from the front of `keys` and returns their pairs: as many as fit in `max_bytes`, but at least one.

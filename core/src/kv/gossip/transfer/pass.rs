@@ -104,14 +104,14 @@ impl Pass {
         scope: &Scope,
     ) -> Option<Envelope<Request>> {
         // The peer can only want keys whose digests it is given.
-        if self.request.is_some() || (self.direction == Direction::Both && !store.update_digests()) {
+        if self.request.is_some() || (self.direction == Direction::Both && !store.repair().update_digests()) {
             return None;
         }
         self.sent_at = now;
         self.awaits_page = self.to_push.is_empty();
 
         let page = self.awaits_page.then(|| {
-            let keys = store.next_keys(scope, &self.position.after);
+            let keys = store.sender().next_keys(scope, &self.position.after);
             let request = store.page_request(scope, &self.position.after, &keys, self.page_bytes);
             if self.direction == Direction::Both {
                 let digested = keys.into_iter().filter_map(|key| Some((store.current_digest(&key)?, key)));
@@ -119,7 +119,7 @@ impl Pass {
             }
             request
         });
-        let pairs = store.take_pairs(&mut self.to_push, self.page_bytes);
+        let pairs = store.sender().take_pairs(&mut self.to_push, self.page_bytes);
         Some(Envelope { header: Request { to: self.peer.to_string(), page, ..Request::default() }, pairs })
     }
 

@@ -244,7 +244,7 @@ impl Replica {
     /// Forgets the expected keys if as many have arrived by now.
     pub(super) fn check_expected(&mut self, store: &GossipStore) {
         let has_arrived = |expected: &mut Expected| {
-            expected.keys.is_some_and(|keys| store.keys_as_of(&self.scope, expected.unix_millis) >= keys)
+            expected.keys.is_some_and(|keys| store.sender().keys_as_of(&self.scope, expected.unix_millis) >= keys)
         };
         if self.standing != Standing::CatchingUp {
             self.expected.take_if(has_arrived);

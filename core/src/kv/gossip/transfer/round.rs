@@ -78,7 +78,7 @@ impl Transfers {
         for replica in self.replicas.values().filter(|replica| replica.is_served()) {
             scopes.insert(replica.scope.clone(), replica.exchange.lineage.roster_version());
         }
-        let mark = self.disk.as_ref().map(|_| store.mark());
+        let mark = self.disk.as_ref().map(|_| store.contents.mark());
         let crossings = store.contents.lock().crossings;
         self.review.round = Some(Round { effort, scopes, mark, crossings, visits: BTreeMap::new() });
     }

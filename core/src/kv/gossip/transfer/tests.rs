@@ -264,7 +264,7 @@ fn only_a_rejection_in_a_page_makes_a_transfer_incomplete() {
     let mut fleet = sources(1, 1);
     let now = fleet.now;
     let store = &mut fleet.members[0].store;
-    let mut pair = store.shared_pair(&store.list(PREFIX)[0]).unwrap();
+    let mut pair = store.sender().shared_pair(&store.list(PREFIX)[0]).unwrap();
     pair.pair.value = Bytes::from_static(b"damaged");
     store.handle(now, crate::kv::gossip::Input::UserMessage(pair.to_bytes()));
     assert_eq!((store.stats.invalid_value, store.contents.rejected()), (1, 0));

@@ -85,7 +85,7 @@ impl GossipStore {
         let Some(oldest) = oldest.filter(|oldest| kept_from.is_none_or(|from| oldest.latest_micros < from)) else {
             return false;
         };
-        if let Some(keyless) = self.keyless(&oldest.key) {
+        if let Some(keyless) = self.contents.keyless(&oldest.key) {
             self.retention().record_keyless_drop(now, &oldest.key, &keyless.codec, oldest.latest_micros);
         }
         self.set_keyless(now, &oldest.key, None);

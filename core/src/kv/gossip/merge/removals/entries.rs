@@ -228,7 +228,7 @@ impl GossipStore {
         if pair.added.old_tombstones.is_empty() {
             return Ok(Outcome::Unchanged);
         }
-        let Some(mut next) = self.lookup(&pair.key) else { return Ok(Outcome::Unchanged) };
+        let Some(mut next) = self.contents.lookup(&pair.key) else { return Ok(Outcome::Unchanged) };
         let is_outdated = next.liveness.ignores(sent) || next.liveness.splits(sent);
         if !self.retention().has_horizon(&next.codec) || next.liveness.deleted || is_outdated {
             return Ok(Outcome::Unchanged);

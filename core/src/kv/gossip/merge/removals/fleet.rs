@@ -45,6 +45,10 @@ impl Contents {
         let fleet = &self.lock().fleet;
         if fleet.has_met_older { 0 } else { fleet.started }
     }
+
+    pub(crate) fn is_beside_earlier_version(&self) -> bool {
+        self.lock().fleet.current.has_earlier_version
+    }
 }
 
 impl Retention<'_> {
@@ -116,7 +120,7 @@ impl GossipStore {
     /// Returns [`Fleet::has_earlier_version`]. All digests are computed again when it changes.
     #[must_use]
     pub fn is_beside_earlier_version(&self) -> bool {
-        self.contents.lock().fleet.current.has_earlier_version
+        self.contents.is_beside_earlier_version()
     }
 
     /// Schedules a sweep and a new digest for every key that may have removals. A member that is another program
@@ -129,7 +133,8 @@ impl GossipStore {
         drop(state);
 
         for key in keys {
-            let Some(mut stored) = self.lookup(&key).filter(|stored| self.retention().has_horizon(&stored.codec))
+            let Some(mut stored) =
+                self.contents.lookup(&key).filter(|stored| self.retention().has_horizon(&stored.codec))
             else {
                 continue;
             };

@@ -112,7 +112,8 @@ impl GossipStore {
     fn drop_oldest_delete(&mut self, now: Now, before: i64) -> bool {
         let oldest = self.contents.lock().ledger.deletes.first().cloned();
         let Some((secs, key)) = oldest.filter(|(secs, _)| *secs < before) else { return false };
-        let stored = self.lookup(&key).filter(|stored| stored.liveness.expired(now, self.config.obsolete_timeout));
+        let stored =
+            self.contents.lookup(&key).filter(|stored| stored.liveness.expired(now, self.config.obsolete_timeout));
         let Some(stored) = stored else { return false };
 
         self.retention().record_drop(now, &key, &stored.codec, true, secs + 1);

@@ -177,7 +177,7 @@ impl Replica {
             loading.after = key;
         }
         // With current digests, equal copies need no transfer.
-        store.update_digests();
+        store.repair().update_digests();
     }
 
     /// Continues the disk's record, and starts to save changes. The disk's history counts only if no row was rejected.
@@ -188,7 +188,7 @@ impl Replica {
             record.limits = None;
         }
         let mark = record.lineage.marks.get(&record.id).copied().unwrap_or(0);
-        store.journal(|journal| journal.mark = journal.mark.max(mark));
+        store.contents.journal(|journal| journal.mark = journal.mark.max(mark));
         disk.hold_expiry_for(now, &store.config, record);
 
         // A volume may have been cloned, and the original may still be in use.
@@ -227,7 +227,7 @@ impl Replica {
         let roster = self.roster_to_save().cloned();
         self.saved.record.lineage = Lineage { roster, ..self.lineage(now, store) };
         let record = &mut self.saved.record;
-        record.is_handed_over = self.saved.handed_over_at == Some(store.mark());
+        record.is_handed_over = self.saved.handed_over_at == Some(store.contents.mark());
         record.owner = disk.owner.clone();
         // The earlier limits stay while the disk has rows that were not loaded.
         record.limits.get_or_insert(Limits::of(&store.config));
