@@ -28,6 +28,7 @@ pub mod laws;
 mod local_cas;
 pub mod pair;
 mod panic_guard;
+pub mod placeholder;
 pub mod raw;
 pub(crate) mod snappy;
 pub mod store;

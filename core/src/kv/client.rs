@@ -14,6 +14,7 @@ pub use self::prefix_watch::PrefixWatch;
 use super::codec::Codecs;
 use super::confirmation::{Concern, NO_NODE, NotOnDisks, Unconfirmed, Witness};
 use super::local_cas::cas_here;
+use super::placeholder::without_placeholder;
 use super::store::{CasAction, CasOutcome, Entry, KeyChange, SharedStore, StoreError, Watch};
 use super::value::{Mergeable, TypeMismatch, Value};
 
@@ -251,7 +252,11 @@ impl<T: Mergeable> Kv<T> {
     /// Returns a stream of the current keys and values under the prefix, followed by each change. Keys omit the prefix.
     /// A deleted key has the value `None`. [`Kv::load_and_watch`] also tells you when the current keys have arrived.
     pub fn watch_prefix(&self) -> impl Stream<Item = (String, Option<T>)> + Send + Unpin + use<T> {
-        self.by_relative_key(self.store.watch_prefix(&self.prefix))
+        self.by_relative_key(self.watch_keys())
+    }
+
+    fn watch_keys(&self) -> Watch {
+        without_placeholder(self.store.watch_prefix(&self.prefix), &self.prefix)
     }
 
     fn by_relative_key(&self, watch: Watch) -> impl Stream<Item = (String, Option<T>)> + Send + Unpin + use<T> {

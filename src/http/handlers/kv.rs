@@ -1,7 +1,6 @@
 //! Handlers that read and write store values as JSON.
 
 mod application;
-mod prefix_watch;
 mod raw;
 
 use std::num::NonZeroUsize;
@@ -11,6 +10,7 @@ use std::time::Duration;
 use annulus_core::clock::Now;
 use annulus_core::kv::json::{self as json_text, JsonError};
 use annulus_core::kv::pair::{MAX_VALUE_LEN, check_key};
+use annulus_core::kv::placeholder::without_placeholder;
 use annulus_core::kv::types::lww_map::{JsonEdit, LWW_MAP_CODEC};
 use annulus_core::kv::{
     CasAction, CasOutcome, Codec, Codecs, Entry, KeyChange, LwwMap, Store, StoreError, Value, Watch,
@@ -67,7 +67,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
             return Err(ApiError::bad_request("deleted needs application=true, and cannot be combined with watch"));
         }
         (true, true) => return Err(ApiError::bad_request("watch and application cannot be combined")),
-        (true, false) => return watch(&call, prefix_watch::of_keys(store.watch_prefix(prefix), prefix)),
+        (true, false) => return watch(&call, without_placeholder(store.watch_prefix(prefix), prefix)),
         (false, _) if call.flag("raw")? => return Err(ApiError::bad_request("raw needs a key, or watch=true")),
         (false, true) if call.flag("deleted")? => application::deleted_keys(call.node(), prefix),
         (false, true) => application::keys(call.node(), prefix).await?,

@@ -47,7 +47,7 @@ impl<T: Mergeable> Kv<T> {
     /// not a `T`.
     pub async fn load_and_watch(&self) -> Result<PrefixWatch<T>, StoreError> {
         let mut awaited = BTreeSet::from_iter(self.list().await?);
-        let mut watch = self.store.watch_prefix(&self.prefix);
+        let mut watch = self.watch_keys();
         let mut existing = BTreeMap::new();
         while let Some(last) = awaited.last().cloned() {
             // The watch never mentions a key that was deleted before it began, or one that it cannot decode.
