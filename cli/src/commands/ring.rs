@@ -252,7 +252,7 @@ async fn lookup(
         let caveat =
             if addresses.len() < answer.instances.len() { ", but owners at one address fail together" } else { "" };
         format!(
-            "{}\n{subject} {hash}; a request still succeeds if {errors} of its owners fail{caveat}\n",
+            "{}\n{subject} {hash}; a request tolerates the failure of {errors} of its owners{caveat}\n",
             owners("OWNER", &answer.instances)
         )
     })

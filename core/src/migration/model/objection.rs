@@ -175,8 +175,12 @@ impl Objection {
             ),
             Self::MirrorLags { lag_ms, limit_ms } => format!("the mirror lags by {lag_ms} ms (limit {limit_ms} ms)"),
             Self::NotCompared { age_ms, error } => format!(
-                "the stores {}{}",
-                if Option::is_some(age_ms) { "must be compared again" } else { "have not been compared yet" },
+                "{}{}",
+                if age_ms.is_some() {
+                    "waiting for a new comparison of the stores"
+                } else {
+                    "the stores have not been compared yet"
+                },
                 prefixed(": ", error)
             ),
             Self::Unreadable { keys, such_as } => format!(
