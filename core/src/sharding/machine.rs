@@ -192,6 +192,8 @@ pub struct ShardMachine {
     draining: bool,
     leaving_since: Option<Duration>,
     leave_overdue: bool,
+    /// Whether the leave has ended. Its result is then final, whatever this node publishes later.
+    has_left: bool,
     began: Duration,
     /// The time of the last step.
     now: Duration,
@@ -245,6 +247,7 @@ impl ShardMachine {
             draining: false,
             leaving_since: None,
             leave_overdue: false,
+            has_left: false,
             began: now,
             now,
             alive_at: now,
@@ -379,6 +382,8 @@ impl ShardMachine {
     fn announce(&mut self, now: Duration) {
         self.plan_moves(now);
         self.publish(now);
+        let is_published = !self.publisher.in_flight && self.publisher.error.is_none();
+        self.has_left |= self.stage == Stage::Left && (is_published || self.leave_overdue);
         self.update_table();
     }
 
@@ -577,7 +582,7 @@ impl ShardMachine {
         let Some(since) = self.leaving_since else { return };
         let is_overdue = now >= since + self.config.handoff_timeout;
         if self.stage == Stage::Left {
-            self.leave_overdue |= is_overdue && self.summary().left.is_none();
+            self.leave_overdue |= is_overdue && !self.has_left;
         } else if self.is_drained() && self.leases.as_ref().is_none_or(Leases::is_closed) {
             if is_overdue || !self.awaits_reports(now) {
                 self.stage = Stage::Left;

@@ -69,7 +69,6 @@ impl ShardMachine {
         // If two configurations conflict, a node that already takes part continues, and only the newcomer is refused.
         let is_outside = if is_router { self.roster.live().next().is_none() } else { self.stage == Stage::Waiting };
         let is_placed = self.slots.iter().all(|slot| slot.target.is_some()) && !self.is_moving();
-        let is_published = !self.publisher.in_flight && self.publisher.error.is_none();
         let refusal = leases.and_then(|leases| leases.refusal.as_ref()).map(ToString::to_string);
         let refusal = refusal.or_else(|| self.conflict.clone().filter(|_| is_outside));
         Summary {
@@ -85,7 +84,7 @@ impl ShardMachine {
             drained: self.is_drained(),
             has_successor: self.expects_successor()
                 || self.roster.live().any(|member| member.claim.weight > 0 || member.claim.notes.recovering),
-            left: (self.stage == Stage::Left && (is_published || self.leave_overdue)).then_some(!self.leave_overdue),
+            left: self.has_left.then_some(!self.leave_overdue),
         }
     }
 
