@@ -134,7 +134,10 @@ impl Exemption {
                 is_read && removes && write.orphaned.is_some() && history.rivals(key, write).any(resent)
             }
             Self::RestoredStoreIsRead => restore.is_some_and(|(store, lost)| {
-                is_read && later.stores.contains(store) && overlap(lost, &transit) && unexamined(lost.end)
+                let is_lost = |write: &Write| overlap(lost, &history.transit(&write.call));
+                // The store has nothing to remove, so its watches keep the lost entry.
+                let finds_nothing = removes && call.stores.contains(store) && history.of(key).any(is_lost);
+                is_read && later.stores.contains(store) && (is_lost(write) || finds_nothing) && unexamined(lost.end)
             }),
             Self::UndoneByRestore => restore
                 .is_some_and(|(store, lost)| is_read && call.stores.contains(store) && transit.contains(&lost.end)),
