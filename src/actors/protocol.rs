@@ -377,7 +377,7 @@ message!(PlanDeparture => Result<Value, String>);
 /// Reports a change of the gossip store to this node's earlier writes, which the other store must follow.
 pub(crate) enum WriteRevised {
     /// Another node's delete or removal, made at `removed_at`, may have discarded this `change`.
-    Discarded { key: Arc<str>, change: Value, removed_at: i64 },
+    Discarded { key: Arc<str>, change: Value, removed_at: i64, is_delete: bool },
     /// A removal of entries that looked absent has left these tombstones.
     Amended { key: Arc<str>, change: Value },
 }

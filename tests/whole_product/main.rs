@@ -84,6 +84,13 @@ fn a_delete_removes_an_entry_without_a_stamp_that_only_the_other_store_has() {
     check_migration(426);
 }
 
+/// In these seeds, a removal finds nothing in the old store just before a write arrives there. In the first, a canary
+/// reads the new store.
+#[test]
+fn a_write_and_a_removal_that_overlap_leave_the_stores_equal() {
+    [354, 368].into_iter().for_each(check_migration);
+}
+
 /// Runs a seed until its migration is complete.
 fn check_migration(seed: u64) {
     operator::migrate(&mut World::start(Setup::of(seed))).unwrap();
@@ -124,6 +131,12 @@ mod slow {
     #[test]
     fn a_rolling_restart_keeps_a_paused_placement() {
         check_migration(114);
+    }
+
+    /// In this seed, a node changes its claim for a table long after it has left that table.
+    #[test]
+    fn a_leave_that_has_ended_in_time_is_not_reported_as_late() {
+        check_all_phases(457);
     }
 
     /// In this seed, the old store is down for as long as the tombstone of a replaced node's claim lives.

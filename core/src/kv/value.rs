@@ -87,6 +87,14 @@ pub trait Mergeable: Clone + fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// Returns the entries that the tombstones of `other` remove, with stamps just after those. Only built-in
+    /// last-writer-wins types implement this, and it may change.
+    #[doc(hidden)]
+    fn stamped_after(&self, other: &Self) -> Option<Self> {
+        let _ = other;
+        None
+    }
+
     /// Returns `true` if this change is known to remove an entry of `stored`, which saves comparing the whole values.
     /// Only built-in types implement this, and it may change.
     #[doc(hidden)]
@@ -283,6 +291,11 @@ impl Value {
     /// See [`Mergeable::removal_of`].
     pub(super) fn removal_of(&self, change: &Self) -> Option<i64> {
         self.erased().removal_of(change.erased())
+    }
+
+    /// See [`Mergeable::stamped_after`].
+    pub(crate) fn stamped_after(&self, other: &Self) -> Option<Self> {
+        self.erased().stamped_after(other.erased())
     }
 
     /// See [`Mergeable::recreated_after`].

@@ -185,8 +185,8 @@ impl GossipShared {
                     }
                     self.events.publish(NodeEvent::EntriesRefused { key: key.to_string(), refused });
                 }
-                Output::Discarded { key, change, removed_at } => {
-                    self.tell_mirror(WriteRevised::Discarded { key, change, removed_at });
+                Output::Discarded { key, change, removed_at, is_delete } => {
+                    self.tell_mirror(WriteRevised::Discarded { key, change, removed_at, is_delete });
                 }
                 Output::Amended { key, change } => self.tell_mirror(WriteRevised::Amended { key, change }),
                 Output::DeleteHorizon { unix_secs } => {

@@ -151,6 +151,8 @@ pub enum Output {
         change: crate::kv::Value,
         /// The time of the delete or removal, in microseconds since the Unix epoch.
         removed_at: i64,
+        /// Whether the whole key was deleted or replaced.
+        is_delete: bool,
     },
     /// This node has stored tombstones that no write has returned as its delta.
     Amended {

@@ -311,6 +311,16 @@ impl<V: LwwValue> Mergeable for LwwMap<V> {
         true
     }
 
+    fn stamped_after(&self, other: &Self) -> Option<Self> {
+        let after_removal = |(key, slot): (&Arc<str>, &Slot<V>)| {
+            let removal = other.entries.get(key).filter(|held| held.is_tombstone() && held.stamp >= slot.stamp)?;
+            let later = Slot { value: Some(slot.value.clone()?), stamp: removal.stamp.saturating_add(1) };
+            Some((key.clone(), Arc::new(later)))
+        };
+        let entries: DigestMap<_> = self.entries.iter().filter_map(after_removal).collect();
+        (!entries.is_empty()).then_some(Self { entries })
+    }
+
     fn removes_from(&self, stored: &Self) -> bool {
         self.entries.iter().any(|(key, slot)| slot.value.is_none() && stored.held(key).is_some())
     }

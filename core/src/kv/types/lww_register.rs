@@ -91,4 +91,8 @@ impl<V: LwwValue> Mergeable for LwwRegister<V> {
     fn retain_stamps(&mut self, keep: &mut dyn FnMut(i64) -> bool) -> bool {
         self.entry.retain_stamps(keep)
     }
+
+    fn stamped_after(&self, other: &Self) -> Option<Self> {
+        self.entry.stamped_after(&other.entry).map(|entry| Self { entry })
+    }
 }

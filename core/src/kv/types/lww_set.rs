@@ -103,6 +103,10 @@ impl Mergeable for LwwSet {
         self.members.retain_stamps(keep)
     }
 
+    fn stamped_after(&self, other: &Self) -> Option<Self> {
+        self.members.stamped_after(&other.members).map(|members| Self { members })
+    }
+
     fn removes_from(&self, stored: &Self) -> bool {
         self.members.removes_from(&stored.members)
     }

@@ -61,6 +61,10 @@ impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
         self.0.removal_of(&change.0).into_iter().chain(self.1.removal_of(&change.1)).min()
     }
 
+    fn stamped_after(&self, other: &Self) -> Option<Self> {
+        both(self.0.stamped_after(&other.0), self.1.stamped_after(&other.1))
+    }
+
     fn recreated_after(&self, other: &Self, forgotten: ForgottenRemovals) -> Option<Self> {
         both(self.0.recreated_after(&other.0, forgotten), self.1.recreated_after(&other.1, forgotten))
     }

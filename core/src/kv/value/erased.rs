@@ -24,6 +24,7 @@ pub(super) trait Erased: Send + Sync {
     fn with_stamps(&self, keep: &mut dyn FnMut(i64) -> bool) -> Option<Value>;
     fn removal_of(&self, change: &dyn Erased) -> Option<i64>;
     fn recreated_after(&self, other: &dyn Erased, forgotten: ForgottenRemovals) -> Option<Value>;
+    fn stamped_after(&self, other: &dyn Erased) -> Option<Value>;
     fn removes_from(&self, stored: &dyn Erased) -> bool;
 }
 
@@ -188,6 +189,12 @@ impl<T: Mergeable> Erased for Guarded<T> {
     fn recreated_after(&self, other: &dyn Erased, forgotten: ForgottenRemovals) -> Option<Value> {
         let other = typed::<T>(other).ok()?;
         let part = self.run("Clone", |value| value.recreated_after(other, forgotten)).ok()??;
+        Some(self.wrap(part, None))
+    }
+
+    fn stamped_after(&self, other: &dyn Erased) -> Option<Value> {
+        let other = typed::<T>(other).ok()?;
+        let part = self.run("Clone", |value| value.stamped_after(other)).ok()??;
         Some(self.wrap(part, None))
     }
 

@@ -83,6 +83,8 @@ pub enum TaskResult {
     Created,
     /// These entries were removed, although no operation on this node had seen them in the other store.
     Removed(Value),
+    /// The store keeps these entries, so the other one needs them again.
+    Kept(Value),
     /// The key's value, or `None` if the key does not exist.
     Value(Option<Value>),
     /// The keys under the prefix.
@@ -161,6 +163,8 @@ pub enum Input {
         change: Value,
         /// The [time](super::order::time_of) of the delete or removal.
         removed_at: i64,
+        /// Whether the whole key was deleted or replaced.
+        is_delete: bool,
     },
     /// A task finished. An attempt that exceeds the mirror timeout fails with [`StoreError::Timeout`].
     TaskDone {
@@ -282,8 +286,8 @@ pub enum Task {
         /// The delete.
         removal: Removal,
     },
-    /// Remove entries that the other store lacks. The result is [`TaskResult::Removed`] if there were
-    /// any. Fails with [`StoreError::Aborted`] if the other store cannot be read.
+    /// Remove entries that the other store lacks. The result is [`TaskResult::Removed`] or [`TaskResult::Kept`] if
+    /// there were any. Fails with [`StoreError::Aborted`] if the other store cannot be read.
     Retract {
         /// The key.
         key: Arc<str>,

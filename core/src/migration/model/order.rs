@@ -9,17 +9,22 @@
 //!    delete also removes the entries that were stamped shortly before it.
 //! 3. A writer *retracts* its write from a central secondary once its primary has removed it. It checks the primary
 //!    after the delivery, and gossip also reports removals that arrive later.
-//! 4. Between two central stores, a node that has removed entries from one retracts them from the other too.
+//! 4. A node that has removed entries from one store, or has seen its write lose against a removal there, retracts
+//!    those entries from a central store on the other side too. For a delete, both stores must be central.
 //!
 //! Between central stores, either the write's delivery precedes the remover's check (rule 4), or the removal's delivery
 //! precedes the writer's check (rule 3). A check of gossip sees only the local copy, hence the reports.
+//!
+//! Rule 4 also settles changes that overlap. For example, a removal finds nothing in Consul, a write with an earlier
+//! stamp arrives there a moment later, and the mirrored removal wins in the other store.
 //!
 //! A central store cannot tell when a key lost its last entry. After a crossing, such a key is deleted there.
 //!
 //! The rules cover last-writer-wins types, agreeing clocks, and changes that are mirrored within
 //! [`MultiConfig::in_flight`](crate::migration::MultiConfig::in_flight). Older stamps belong to imports, or to a store
 //! that has failed, and are left alone. Rule 4 is the only one that changes the primary. A slow clock must not cost a
-//! write there while all nodes read that store, so the rule first reads the [record](crate::migration::Record).
+//! write there while all nodes read that store, so the rule first reads the [record](crate::migration::Record). Unless
+//! the fleet may be split, the write wins instead: the node stamps it after the removal, and mirrors it again.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -82,7 +87,7 @@ pub struct Retraction {
     pub change: Value,
     /// Entries that this node has deleted from the same store. Only an import brings these versions back, so they stay.
     pub spared: Option<Value>,
-    /// Whether to remove nothing unless the other store's record shows that the fleet
+    /// Whether to keep the entries unless the other store's record shows that the fleet
     /// [may be split](crate::migration::Record::may_be_split).
     pub only_if_split: bool,
 }
@@ -96,6 +101,13 @@ impl Retraction {
         let kept = union(original, live(imported.as_ref(), now).as_ref(), now);
         Overwrite::of_discarded(&self.change, kept.as_ref(), Some(copy), now)
     }
+}
+
+/// Returns the `kept` entries that their store still `holds`, with stamps that outlast their removal in `other`. Returns
+/// `None` if they need none.
+#[must_use]
+pub fn rewritten(kept: &Value, holds: Option<&Value>, other: Option<&Value>, now: Now) -> Option<Value> {
+    within(holds, Some(kept), now)?.stamped_after(other?)
 }
 
 /// Returns the time that orders a change made at `now`.
@@ -130,4 +142,11 @@ pub(crate) fn written_since(value: &Value, start: i64, now: Now) -> Option<Value
 pub(crate) fn removed_by(delta: &Value, before: &Value, now: Now) -> Option<Value> {
     let tombstones = minus(Some(delta), live(Some(delta), now).as_ref(), now)?;
     live(within(Some(before), Some(&tombstones), now).as_ref(), now)
+}
+
+/// Returns the entries of `delta` or `earlier` that the tombstones of the other remove.
+pub(crate) fn lost_in_merge(delta: &Value, earlier: &Value, now: Now) -> Option<Value> {
+    // The first step visits only the delta, and nearly always finds nothing.
+    let rejected = delta.stamped_after(earlier).and_then(|_| removed_by(earlier, delta, now));
+    union(removed_by(delta, earlier, now).as_ref(), rejected.as_ref(), now)
 }

@@ -1,8 +1,8 @@
 //! Tests when a core retracts entries, and how retractions meet flips, restarts and failed stores.
 
-use super::super::order::time_of;
+use super::super::order::{rewritten, time_of};
 use super::super::*;
-use super::rules::Harness;
+use super::rules::{Harness, key};
 use super::world::{millis, secs, to};
 use crate::kv::{Counter, LwwSet, StoreError, StoreKind, Value, Writer};
 
@@ -31,7 +31,7 @@ fn set(node: &Harness) -> Value {
 
 fn discard(node: &mut Harness, change: Value) {
     node.wait(millis(1));
-    node.input(Input::Discarded { key: "k".into(), change, removed_at: time_of(node.now) });
+    node.input(Input::Discarded { key: key(), change, removed_at: time_of(node.now), is_delete: true });
 }
 
 /// Returns the retraction that the last input has started.
@@ -95,13 +95,84 @@ fn a_write_is_not_checked_against_a_central_store_that_has_failed_since() {
 }
 
 #[test]
-fn gossip_does_not_overrule_a_write_that_a_central_primary_has_accepted() {
+fn a_delete_in_gossip_does_not_overrule_a_write_that_a_central_primary_has_accepted() {
     let mut node = node(StoreKind::Consul, StoreKind::Memberlist);
     let written = set(&node);
     discard(&mut node, written);
     assert_eq!(started(&node), None);
     node.wait(secs(100));
     assert_eq!(started(&node), None);
+}
+
+/// Returns the tombstone of a removal that has found nothing.
+fn removal(node: &Harness) -> Value {
+    let mut set = LwwSet::new();
+    set.remove(node.now, "member");
+    Value::new(set)
+}
+
+fn write(node: &mut Harness, written: &Value) {
+    node.op(OpKind::Cas);
+    node.done(Side::A, Ok(OpEffect::Written(written.clone())));
+}
+
+fn remove_absent(node: &mut Harness, delta: &Value) {
+    node.input(Input::Amended { key: key(), side: Side::A, delta: delta.clone() });
+}
+
+#[test]
+fn a_write_that_loses_against_an_overlapping_removal_is_checked_wherever_they_meet() {
+    let meetings: [fn(&mut Harness, &Value, &Value); 6] = [
+        |node, written, removal| {
+            write(node, written);
+            node.task_done(node.tasks()[0].0, Ok(TaskResult::Value(Some(removal.clone()))));
+        },
+        |node, written, removal| {
+            remove_absent(node, removal);
+            node.task_done(node.tasks()[0].0, Ok(TaskResult::Value(Some(written.clone()))));
+        },
+        |node, written, _| {
+            write(node, written);
+            node.task_done(node.tasks()[0].0, Err(StoreError::Absent { key: key().to_string() }));
+        },
+        |node, written, _| {
+            let removed_at = time_of(node.now);
+            node.input(Input::Discarded { key: key(), change: written.clone(), removed_at, is_delete: false });
+        },
+        |node, written, removal| {
+            write(node, written);
+            remove_absent(node, removal);
+        },
+        |node, written, removal| {
+            remove_absent(node, removal);
+            write(node, written);
+        },
+    ];
+    for (number, meet) in meetings.into_iter().enumerate() {
+        let mut node = node(StoreKind::Consul, StoreKind::Memberlist);
+        let written = set(&node);
+        node.wait(millis(1));
+        let removal = removal(&node);
+        meet(&mut node, &written, &removal);
+        let is_check = |task: &Task| matches!(task, Task::Retract { retraction, .. } if retraction.only_if_split);
+        assert!(node.tasks().iter().any(|(_, side, task)| *side == Side::A && is_check(task)), "meeting {number}");
+    }
+}
+
+#[test]
+fn a_write_that_the_primary_keeps_is_mirrored_again_with_a_later_stamp() {
+    let mut node = node(StoreKind::Consul, StoreKind::Memberlist);
+    let written = set(&node);
+    node.wait(millis(1));
+    let removal = removal(&node);
+    assert!(rewritten(&written, Some(&removal), Some(&removal), node.now).is_none());
+    let again = rewritten(&written, Some(&written), Some(&removal), node.now).unwrap();
+
+    write(&mut node, &written);
+    node.task_done(node.tasks()[0].0, Ok(TaskResult::Value(Some(removal.clone()))));
+    node.task_done(started(&node).unwrap(), Ok(TaskResult::Kept(again)));
+    let [(_, Side::B, Task::Merge { delta, .. })] = &node.tasks()[..] else { panic!("{:?}", node.out) };
+    assert!(removal.join(delta, node.now).unwrap().value.downcast_ref::<LwwSet>().unwrap().contains("member"));
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub(super) struct Harness {
 
 const ID: OpId = OpId(1);
 
-fn key() -> Arc<str> {
+pub(super) fn key() -> Arc<str> {
     "ring".into()
 }
 

@@ -2,8 +2,8 @@
 //!
 //! [`annulus_core::migration::order`] has the rules.
 
-use annulus_core::kv::{StoreError, Value};
-use annulus_core::migration::order::{Removal, Retraction, lacking};
+use annulus_core::kv::{CasAction, CasOutcome, StoreError, Value};
+use annulus_core::migration::order::{Removal, Retraction, lacking, rewritten};
 use annulus_core::migration::{Record, Side, TaskResult};
 
 use super::overwrite;
@@ -81,10 +81,29 @@ pub(super) async fn retract(
         return Ok(TaskResult::Done);
     };
     if retraction.only_if_split && !may_be_split(shared, side).await? {
-        return Ok(TaskResult::Done);
+        return keep(shared, side, key, overwrite.seen, original).await;
     }
     overwrite::run_from(Some(copy), store, key, &overwrite, env).await?;
     Ok(TaskResult::Removed(overwrite.seen))
+}
+
+/// Lets the `entries` of `side`, which all nodes read, outlast their removal from the `other` store's value.
+async fn keep(
+    shared: &MirrorShared,
+    side: Side,
+    key: &str,
+    entries: Value,
+    other: Option<Value>,
+) -> Result<TaskResult, StoreError> {
+    let env = shared.env.clone();
+    let kept = entries.clone();
+    let rewrite = move |holds: Option<&Value>| {
+        rewritten(&kept, holds, other.as_ref(), env.now()).map_or(CasAction::Keep, CasAction::Join)
+    };
+    Ok(match shared.side(side).cas(key, Box::new(rewrite)).await? {
+        CasOutcome::Written { delta, .. } => TaskResult::Kept(delta),
+        CasOutcome::Unchanged => TaskResult::Kept(entries),
+    })
 }
 
 /// Returns whether some node may have written through the other store instead of `side`. Reads the record in that

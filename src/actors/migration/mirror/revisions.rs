@@ -14,7 +14,9 @@ impl Handler<WriteRevised> for Mirror {
         let gossip = [Side::A, Side::B].into_iter().find(|side| self.shared.is_gossip(*side));
         let Some(side) = gossip.filter(|_| self.shared.codecs.is_mirrored(key)) else { return };
         let input = match revision {
-            WriteRevised::Discarded { key, change, removed_at } => Input::Discarded { key, change, removed_at },
+            WriteRevised::Discarded { key, change, removed_at, is_delete } => {
+                Input::Discarded { key, change, removed_at, is_delete }
+            }
             WriteRevised::Amended { key, change } => Input::Amended { key, side, delta: change },
         };
         self.input(input, ctx);

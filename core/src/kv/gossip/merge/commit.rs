@@ -230,7 +230,8 @@ impl GossipStore {
         }
 
         if let Some(change) = replaced.filter(|_| !origin.is_local).and_then(|old| old.own_change_lost_to(liveness)) {
-            state.outputs.push_back(Output::Discarded { key: key.clone(), change, removed_at: liveness.delete_time() });
+            let removed_at = liveness.delete_time();
+            state.outputs.push_back(Output::Discarded { key: key.clone(), change, removed_at, is_delete: true });
         }
         if let Some(broadcast) = broadcast {
             state.outputs.push_back(Output::Broadcast(broadcast));

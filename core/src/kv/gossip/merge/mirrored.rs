@@ -37,7 +37,7 @@ impl Contents {
             None => Some(written),
         };
         if let Some(change) = removed.filter(|removed| !removed.is_empty()) {
-            self.lock().outputs.push_back(Output::Discarded { key: key.into(), change, removed_at });
+            self.lock().outputs.push_back(Output::Discarded { key: key.into(), change, removed_at, is_delete: false });
         }
     }
 }

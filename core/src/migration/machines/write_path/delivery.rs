@@ -103,9 +103,7 @@ impl Deliveries {
         let error = if let Outcome::Failed(error) = &outcome { Some(error) } else { None };
         let outbox = &mut shared.durable.outbox[side.index()];
         let flushed = outbox.finished(&key, id, error, now, &mut shared.backoff)?;
-        if let Ok(result) = result {
-            retract::delivered(shared, side, &task, result, now);
-        }
+        retract::delivered(shared, side, &task, result, now);
         let store = shared.config.name(side);
         let totals = &mut shared.durable.totals;
         match &outcome {

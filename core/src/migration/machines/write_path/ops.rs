@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::unconfirmed;
+use super::{retract, unconfirmed};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::migration::model::config::side::Side;
@@ -249,7 +249,7 @@ impl Ops {
         }
         let deletes = matches!(change, Work::Delete(_));
         let position = match change {
-            Work::Merge(delta) => shared.enqueue(other, key, &delta, Reason::Owed, now),
+            Work::Merge(delta) => retract::mirror(shared, other, key, &delta, now),
             Work::Delete(deletion) => shared.enqueue_delete(other, key, deletion, now),
         };
         // If the other store cannot hold the key, no delete is sent to it, so do not wait for one. Such a key was
@@ -424,7 +424,7 @@ pub(crate) fn amended(shared: &mut Shared, key: &Arc<str>, side: Side, delta: &V
     // A central store has stored nothing, and without stamps it is unknown which writes the removal follows.
     let is_owed = shared.config.name(side) == StoreKind::Memberlist || delta.is_last_writer_wins();
     if is_owed && shared.mirrors_to(side.other()) && shared.policy.follows(OrderRule::MirrorAbsent) {
-        shared.enqueue(side.other(), key, delta, Reason::Owed, now);
+        retract::mirror(shared, side.other(), key, delta, now);
     }
 }
 

@@ -15,42 +15,48 @@ use crate::kv::{StoreError, StoreKind, Value};
 use crate::migration::model::config::side::Side;
 use crate::migration::model::message::{Output, Task, TaskId, TaskResult};
 use crate::migration::model::order::{
-    OrderRule, Retraction, lacking, period_before, removed_by, time_of, written_since,
+    OrderRule, Retraction, lacking, lost_in_merge, period_before, removed_by, time_of, written_since,
 };
 use crate::migration::model::queued::Deletion;
 use crate::migration::model::values::{is_membership, live, minus, union, within};
 use crate::migration::shared::Shared;
+use crate::migration::shared::outbox::Reason;
 use crate::migration::shared::outbox::retractions::{Ground, Item};
 use crate::migration::shared::requests::backoff::RetryDelays as _;
 
 /// Maximum attempts of a retraction. Afterwards the comparison reports the key.
 const MAX_ATTEMPTS: u32 = 10;
 
-/// Queues the retractions that follow from a successful delivery to `side`.
-pub(crate) fn delivered(shared: &mut Shared, side: Side, task: &Task, result: &TaskResult, now: Now) {
+/// Queues the retractions that follow from a delivery to `side`.
+pub(crate) fn delivered(
+    shared: &mut Shared,
+    side: Side,
+    task: &Task,
+    result: &Result<TaskResult, StoreError>,
+    now: Now,
+) {
     match (task, result) {
         (
             Task::Merge { key, delta, written_at: Some(at) } | Task::Resend { key, delta, written_at: Some(at), .. },
-            _,
-        ) if !is_gossip(shared, side) => {
-            let removed_now = match result {
-                TaskResult::Value(Some(before)) => removed_by(delta, before, now),
-                _ => None,
-            };
-            if removed_now.is_some() || live(Some(delta), now).is_some() {
+            Ok(result),
+        ) => {
+            let before = if let TaskResult::Value(before) = result { before.as_ref() } else { None };
+            let has_removed = || before.is_some_and(|before| removed_by(delta, before, now).is_some());
+            if !is_gossip(shared, side) && (live(Some(delta), now).is_some() || has_removed()) {
                 queue(shared, side, key, delta.clone(), Ground::Crossed, now);
             }
-            let start = period_before(*at, shared.config.in_flight).start;
-            if let Some(recent) = removed_now.and_then(|entries| written_since(&entries, start, now)) {
-                removed(shared, side, key, recent, None, now);
-            }
+            overruled(shared, side, key, *at, now, || lost_in_merge(delta, before?, now));
         }
-        (Task::Remove { key, removal }, TaskResult::Value(before)) => {
+        (
+            Task::Merge { key, delta, written_at: Some(at) } | Task::Resend { key, delta, written_at: Some(at), .. },
+            Err(StoreError::Absent { .. }),
+        ) if is_gossip(shared, side) => overruled(shared, side, key, *at, now, || Some(delta.clone())),
+        (Task::Remove { key, removal }, Ok(TaskResult::Value(before))) => {
             if let Some(seen) = removal.seen.as_ref().filter(|seen| lacking(seen, before.as_ref(), now).is_some()) {
                 queue(shared, side, key, seen.clone(), Ground::Discarded, now);
             }
         }
-        (Task::Remove { key, removal }, result) => {
+        (Task::Remove { key, removal }, Ok(result)) => {
             let Some(period) = &removal.period else { return };
             let missed = if let TaskResult::Removed(missed) = result { Some(missed) } else { None };
             // Older versions of the seen entries may have been on their way too.
@@ -63,12 +69,33 @@ pub(crate) fn delivered(shared: &mut Shared, side: Side, task: &Task, result: &T
     }
 }
 
+/// Queues a change for `side`. The queue merges it with earlier ones, so a write can already lose there.
+pub(crate) fn mirror(shared: &mut Shared, side: Side, key: &Arc<str>, delta: &Value, now: Now) -> u64 {
+    if !is_membership(delta) && delta.is_last_writer_wins() {
+        let pending = shared.durable.outbox[side.index()].pending(key, now);
+        overruled(shared, side, key, time_of(now), now, || lost_in_merge(delta, pending.as_ref()?, now));
+    }
+    shared.enqueue(side, key, delta, Reason::Owed, now)
+}
+
 /// Handles gossip's report that a removal or delete at `removed_at` may have discarded this node's `change`.
-pub(crate) fn discarded(shared: &mut Shared, key: &Arc<str>, change: &Value, removed_at: i64, now: Now) {
+pub(crate) fn discarded(
+    shared: &mut Shared,
+    key: &Arc<str>,
+    change: &Value,
+    removed_at: i64,
+    is_delete: bool,
+    now: Now,
+) {
     let Some(central) = [Side::A, Side::B].into_iter().find(|side| !is_gossip(shared, *side)) else { return };
     if is_membership(change) {
         return;
     }
+    // An import may follow a delete at once, and bring the same entries to the central store first.
+    if shared.durable.primary == central && !is_delete {
+        overruled(shared, central.other(), key, time_of(now), now, || Some(change.clone()));
+    }
+
     // Since a flip to the central store, the node's writes in gossip are only copies.
     let end = if shared.durable.primary == central { removed_at.min(shared.durable.flipped_at) } else { removed_at };
     let period = period_before(removed_at, shared.config.in_flight).start..=end;
@@ -89,7 +116,18 @@ pub(crate) fn discarded(shared: &mut Shared, key: &Arc<str>, change: &Value, rem
     queue(shared, central, key, crossed, Ground::Crossed, now);
 }
 
-/// Applies rule 4 to entries that this node has removed from `side`.
+/// Applies rule 4 to the entries that have `lost` against a removal in `side`, if they were written shortly before `at`.
+fn overruled(shared: &mut Shared, side: Side, key: &Arc<str>, at: i64, now: Now, lost: impl FnOnce() -> Option<Value>) {
+    if is_gossip(shared, side.other()) {
+        return;
+    }
+    let start = period_before(at, shared.config.in_flight).start;
+    if let Some(change) = lost().and_then(|entries| written_since(&entries, start, now)) {
+        push(shared, side.other(), key, Retraction { change, spared: None, only_if_split: true }, Ground::Removed, now);
+    }
+}
+
+/// Applies rule 4 to entries that a delete or a retraction has taken from `side`.
 fn removed(shared: &mut Shared, side: Side, key: &Arc<str>, change: Value, spared: Option<Value>, now: Now) {
     if !is_gossip(shared, Side::A) && !is_gossip(shared, Side::B) {
         push(shared, side.other(), key, Retraction { change, spared, only_if_split: true }, Ground::Removed, now);
@@ -146,13 +184,18 @@ pub(crate) fn on_result(shared: &mut Shared, id: TaskId, result: &Result<TaskRes
             removed(shared, side, &item.key, entries.clone(), None, now);
             None
         }
+        Ok(TaskResult::Kept(entries)) if shared.mirrors_to(side.other()) => {
+            mirror(shared, side.other(), &item.key, entries, now);
+            None
+        }
         Ok(_) => None,
         Err(StoreError::Conflict { .. }) => Some(shared.backoff.delay(attempts)),
         Err(_) => {
             shared.durable.outbox[side.index()].retractions.stop_awaiting();
-            // A central store that has failed may return from a snapshot, and would then lack entries that no client
-            // has removed.
-            (is_discarded || is_gossip(shared, side.other())).then(|| shared.config.in_flight * attempts)
+            // A central store that has failed may return from a snapshot. It would then lack entries that no client
+            // has removed, and have some that a client has.
+            let trusts_gossip = is_gossip(shared, side.other()) && item.ground == Ground::Crossed;
+            (is_discarded || trusts_gossip).then(|| shared.config.in_flight * attempts)
         }
     };
 

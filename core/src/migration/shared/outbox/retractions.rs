@@ -16,7 +16,7 @@ use crate::shared_map::SharedMap;
 pub(crate) enum Ground {
     /// This node's write may have crossed a later removal.
     Crossed,
-    /// This node has just removed the entries from the other store.
+    /// A removal or delete has just taken the entries from the other store.
     Removed,
     /// A delete in the primary has discarded the entries. It lapses with a flip, because it rests on no order.
     Discarded,

@@ -216,8 +216,8 @@ impl Fleet {
                         });
                     }
                 }
-                gossip::Output::Discarded { key, change, removed_at } => {
-                    self.input(node, Input::Discarded { key, change, removed_at });
+                gossip::Output::Discarded { key, change, removed_at, is_delete } => {
+                    self.input(node, Input::Discarded { key, change, removed_at, is_delete });
                 }
                 gossip::Output::Amended { key, change } => {
                     self.input(node, Input::Amended { key, side: Side::B, delta: change });
