@@ -139,6 +139,18 @@ mod slow {
         check_all_phases(457);
     }
 
+    /// In this seed, a write to a `MergeMap` follows its own node's delete, but is acknowledged first.
+    #[test]
+    fn a_write_that_is_answered_before_the_delete_that_it_follows_reaches_both_stores() {
+        check_migration(1324);
+    }
+
+    /// In this seed, a write creates a key in a central store while a removal finds no key in gossip.
+    #[test]
+    fn a_removal_that_wins_in_a_central_store_wins_in_gossip_too() {
+        check_migration(1624);
+    }
+
     /// In this seed, the old store is down for as long as the tombstone of a replaced node's claim lives.
     #[test]
     fn a_claim_left_in_the_old_store_does_not_keep_the_stores_unequal() {

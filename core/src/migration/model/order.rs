@@ -64,7 +64,8 @@ impl Removal {
         if live(found, now).is_none() {
             return Some(earlier);
         }
-        minus(live(Some(&earlier), now).as_ref(), self.seen.as_ref(), now)
+        // The delete has also taken the tombstones that it saw, so nothing else keeps out the entries that those covered.
+        minus(live(Some(&earlier), now).as_ref(), live(self.seen.as_ref(), now).as_ref(), now)
     }
 
     /// Returns the overwrite that removes the seen and the `missed` entries, if there are any.
@@ -149,4 +150,10 @@ pub(crate) fn lost_in_merge(delta: &Value, earlier: &Value, now: Now) -> Option<
     // The first step visits only the delta, and nearly always finds nothing.
     let rejected = delta.stamped_after(earlier).and_then(|_| removed_by(earlier, delta, now));
     union(removed_by(delta, earlier, now).as_ref(), rejected.as_ref(), now)
+}
+
+/// Returns the entries of `before` that `delta` removes, if they were written at most `in_flight` before `at`.
+#[must_use]
+pub fn recently_removed(delta: &Value, before: &Value, at: i64, in_flight: Duration, now: Now) -> Option<Value> {
+    written_since(&removed_by(delta, before, now)?, period_before(at, in_flight).start, now)
 }

@@ -67,6 +67,11 @@ fn a_late_write_is_retracted_although_a_newer_version_covered_it() {
 }
 
 #[test]
+fn a_late_write_is_retracted_although_the_delete_saw_its_tombstone() {
+    assert_eq!(run(16637, StoreKind::Etcd, None), Ok(()));
+}
+
+#[test]
 fn each_rule_is_needed() {
     let rules = [
         (OrderRule::MirrorAbsent, StoreKind::Memberlist),

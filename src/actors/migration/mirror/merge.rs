@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use annulus_core::kv::{CasAction, StoreError, Value};
-use annulus_core::migration::order::creates_key;
+use annulus_core::migration::order::{creates_key, recently_removed};
 use annulus_core::migration::values::{Overwrite, is_membership, still_valid};
 use annulus_core::migration::{KeyCopy, Side, TaskResult};
 use futures_util::future::join_all;
@@ -159,6 +159,13 @@ impl Write<'_> {
         store.cas(self.key, Box::new(merge)).await?;
 
         let Some(found) = before.lock().take() else { return Ok(None) };
+        if let Some(at) = self.written_at
+            && let Some(gossip) = self.shared.ordering_gossip(self.side.other(), self.key, Some(delta))
+            && let Some(removed) = recently_removed(delta, &found, at, config.in_flight, env.now())
+        {
+            // The delivery has succeeded in any case. A node that is shutting down refuses this.
+            let _ = gossip.write(self.key, |store, now| store.follow_mirrored_removal(now, self.key, &removed)).await;
+        }
         if !is_membership(delta)
             && self.is_recent
             && let Some(overwrite) = Overwrite::past_expired(&found, delta, config.tombstone_ttl, env.now())

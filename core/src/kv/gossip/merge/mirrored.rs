@@ -32,11 +32,7 @@ impl Contents {
         let Some(tombstones) = change.tombstones(now) else { return };
         let Some(removed_at) = latest_stamp(&tombstones, i64::MAX) else { return };
         let written = own.change.without_tombstones(None).0;
-        let removed = match written.minus(&tombstones, now) {
-            Some(kept) => written.minus(&kept, now),
-            None => Some(written),
-        };
-        if let Some(change) = removed.filter(|removed| !removed.is_empty()) {
+        if let Some(change) = covered_by(&written, &tombstones, now) {
             self.lock().outputs.push_back(Output::Discarded { key: key.into(), change, removed_at, is_delete: false });
         }
     }
@@ -95,6 +91,32 @@ impl GossipStore {
         Ok(None)
     }
 
+    /// Applies the key's keyless tombstones to `entries`, which their mirrored copy has removed from the other store.
+    ///
+    /// The mirrored write of those entries would otherwise create the key after the tombstones, and so escape them. This
+    /// dates the creation back to the entries' stamps.
+    ///
+    /// # Errors
+    /// As for [`GossipStore::join`].
+    pub fn follow_mirrored_removal(&mut self, now: Now, key: &str, entries: &Value) -> Result<(), StoreError> {
+        let Some(keyless) = self.contents.keyless(key) else { return Ok(()) };
+        let stored = self.contents.lookup(key);
+        let known = stored.as_ref().map(|stored| stored.liveness).unwrap_or_default();
+        let removed = covered_by(entries, &keyless.tombstones, now);
+        let Some(entries) = removed.and_then(|removed| later_than(&removed, known.delete_time())) else {
+            return Ok(());
+        };
+        let Some(written_at) = latest_stamp(&entries, i64::MAX) else { return Ok(()) };
+
+        let liveness = match stored.is_some() && !known.deleted {
+            true => Liveness { since_micros: known.since_micros.min(written_at), ..known },
+            false => known.created(backdated(now, written_at), &keyless.codec).merge(known, &keyless.codec),
+        };
+        let update = Update { value: &entries, bytes: None, liveness, horizon: 0 };
+        let merged = self.merge_remote(now, key, keyless.codec, update, stored, Origin::LOCAL);
+        merged.map(drop).map_err(|_| CommitError::Encode.into_store_error(key, &self.config))
+    }
+
     /// Deletes a key as of `at`, or as of the latest stamp that the delete has `seen`. Keeps all that followed.
     ///
     /// # Errors
@@ -145,6 +167,15 @@ fn unless_removed(change: &Value, at: i64, deleted_at: i64, keyless: Option<Keyl
         Some(tombstones) => change.minus(&tombstones, now),
         None => Some(change),
     }
+}
+
+/// Returns the `entries` that the `tombstones` remove.
+fn covered_by(entries: &Value, tombstones: &Value, now: Now) -> Option<Value> {
+    let removed = match entries.minus(tombstones, now) {
+        Some(kept) => entries.minus(&kept, now),
+        None => Some(entries.clone()),
+    };
+    removed.filter(|removed| !removed.is_empty())
 }
 
 fn later_than(value: &Value, micros: i64) -> Option<Value> {

@@ -11,7 +11,7 @@ use crate::migration::model::config::side::Side;
 use crate::migration::model::message::{OpEffect, OpId, OpKind, OpOutcome, Output};
 use crate::migration::model::order::OrderRule;
 use crate::migration::model::queued::{Deletion, Work};
-use crate::migration::model::values::is_membership;
+use crate::migration::model::values::{is_membership, union};
 use crate::migration::shared::durable::Intent;
 use crate::migration::shared::outbox::Reason;
 use crate::migration::shared::rejected_writes::should_mirror_after;
@@ -27,6 +27,8 @@ pub(crate) struct Op {
     key: Arc<str>,
     kind: OpKind,
     state: State,
+    /// For a delete, this node's writes without stamps that were acknowledged while it ran. They may have followed it.
+    overlapping: Option<Value>,
 }
 
 #[derive(Debug)]
@@ -69,7 +71,7 @@ impl Ops {
         {
             return self.reply(shared, id, OpOutcome::Failed(error));
         }
-        self.0.insert(id, Op { key, kind, state: State::Held });
+        self.0.insert(id, Op { key, kind, state: State::Held, overlapping: None });
         if !shared.holds_ops() {
             self.run(shared, id, now);
         }
@@ -154,7 +156,9 @@ impl Ops {
     /// Records the change that a running operation is about to make.
     pub(crate) fn intent(&mut self, shared: &mut Shared, id: OpId, delta: Value, now: Now) {
         let patience = shared.config.request_timeout();
-        let Some(Op { key, kind, state: State::Running { side, mirror_at, .. } }) = self.0.get_mut(&id) else { return };
+        let Some(Op { key, kind, state: State::Running { side, mirror_at, .. }, .. }) = self.0.get_mut(&id) else {
+            return;
+        };
         let deletes = matches!(kind, OpKind::Delete);
         *mirror_at = (is_membership(&delta) && !deletes).then(|| now.mono + patience);
         let intent = Intent { key: key.clone(), side: *side, delta, deletes };
@@ -185,6 +189,7 @@ impl Ops {
         }
         let key = op.key.clone();
         let kind = op.kind.clone();
+        let overlapping = op.overlapping.clone();
         let at_primary = side == shared.durable.primary;
         if let Err(error) = &result
             && !at_primary
@@ -205,6 +210,7 @@ impl Ops {
             Ok(OpEffect::Written(delta)) => {
                 unconfirmed::settled(shared, &key);
                 shared.remember(&key, &delta, now);
+                self.record_overlap(&key, &delta, now);
                 self.acknowledged(shared, id, side, &key, Work::Merge(delta), now);
             }
             Ok(OpEffect::Deleted) => {
@@ -222,6 +228,10 @@ impl Ops {
                 shared.forget_deleted(&key);
                 let deletion = Deletion::Entries { seen, held: intent.map(|intent| intent.delta), at: Some(at) };
                 self.acknowledged(shared, id, side, &key, Work::Delete(deletion), now);
+                // The mirrored delete removes those writes, so they are mirrored again if this store still has them.
+                if let Some(delta) = overlapping {
+                    outcome_unknown(shared, &Intent { key, side, delta, deletes: false }, now);
+                }
             }
             Ok(OpEffect::Unchanged) => {
                 match intent {
@@ -236,6 +246,14 @@ impl Ops {
                 self.failed_at_primary(shared, id, (key, kind), intent, error, now);
             }
             Err(error) => self.reply(shared, id, OpOutcome::Failed(error)),
+        }
+    }
+
+    /// Adds an acknowledged write to the running deletes of its key.
+    fn record_overlap(&mut self, key: &Arc<str>, delta: &Value, now: Now) {
+        let deletes = self.0.values_mut().filter(|op| matches!(op.kind, OpKind::Delete) && op.key == *key);
+        for delete in deletes.filter(|_| !delta.is_last_writer_wins()) {
+            delete.overlapping = union(delete.overlapping.as_ref(), Some(delta), now);
         }
     }
 

@@ -7,9 +7,9 @@ use super::fleet::{Change, KEY, Map, State, travel};
 use crate::clock::Now;
 use crate::kv::gossip::GossipStore;
 use crate::kv::{CasAction, CasOutcome, StoreError, Value};
-use crate::migration::order::{Removal, Retraction, creates_key, lacking, time_of};
+use crate::migration::order::{Removal, Retraction, creates_key, lacking, recently_removed, time_of};
 use crate::migration::values::{Edit, Overwrite, still_valid, union};
-use crate::migration::{Input, OpEffect, OpId, Side, Task, TaskId, TaskResult};
+use crate::migration::{Input, MultiConfig, OpEffect, OpId, Side, Task, TaskId, TaskResult};
 
 pub(super) struct Actor {
     pub(super) state: Rc<RefCell<State>>,
@@ -138,6 +138,13 @@ impl Actor {
                 return Ok(found);
             }
             if self.replace(side, version, union(found.as_ref(), Some(delta), self.now())).await {
+                let in_flight = MultiConfig::default().in_flight;
+                if let Some(at) = written_at.filter(|_| self.is_gossip(side.other()))
+                    && let Some(before) = &found
+                    && let Some(removed) = recently_removed(delta, before, at, in_flight, self.now())
+                {
+                    self.gossip(|store, now| store.follow_mirrored_removal(now, KEY, &removed))?;
+                }
                 return Ok(found);
             }
         }
