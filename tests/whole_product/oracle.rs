@@ -80,8 +80,14 @@ impl Exemption {
                 may_miss && later.used_gossip() && call.used_gossip() && elsewhere && now <= transit.end
             }
             Self::NotMirroredYet => {
-                let has_crossed = |rival: &Write| !rival.call.shares_store(call);
-                let is_crossed = is_read && removes && is_plain(key) && history.rivals(key, write).any(has_crossed);
+                let has_crossed =
+                    |removal: &Write| history.rivals(key, removal).any(|rival| !rival.call.shares_store(&removal.call));
+                // A late write can also return in the place of a newer one that a delete has removed.
+                let is_deleted = || {
+                    let mut deletes = history.of(key).filter(|one| one.change == Change::Delete);
+                    deletes.any(|delete| overlap(&transit, &delete.call.time) && has_crossed(delete))
+                };
+                let is_crossed = is_read && is_plain(key) && if removes { has_crossed(write) } else { is_deleted() };
                 let is_unmirrored = !call.shares_store(later)
                     && (elsewhere || history.has_fault(&transit))
                     && (is_read || !history.are_ordered(key, call, later));
