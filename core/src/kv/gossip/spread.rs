@@ -4,6 +4,7 @@ mod absence;
 mod broadcasts;
 pub(super) mod confirm;
 pub(super) mod duplicates;
+mod keyless;
 pub(super) mod push_pull;
 mod readable_copy;
 pub(super) mod repetition;

@@ -16,16 +16,14 @@ use super::receive::decode;
 use super::row::{self, Entries as _, Joined, Row};
 use super::update::Update;
 use crate::clock::Now;
-use crate::kv::codec::{Codec as _, KeyCodec, Route};
-use crate::kv::gossip::spread::Sender;
+use crate::kv::codec::KeyCodec;
+use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::keyless::Keyless;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::stored::{OwnChange, Stored, is_recent};
-use crate::kv::gossip::state::{Origin, State};
 use crate::kv::gossip::{Contents, GossipStore, Output};
 use crate::kv::pair::{ExtendedPair, MAX_VALUE_LEN};
 use crate::kv::value::Value;
-use crate::wire::message::UserBroadcast;
 
 /// Is appended to a key's name in broadcasts of its keyless tombstones. The queue would otherwise let them supersede
 /// the key's other broadcasts.
@@ -177,37 +175,6 @@ impl GossipStore {
         if let Some((journal, route)) = state.journal.as_mut().zip(route) {
             journal.add(key, &route);
         }
-    }
-}
-
-impl Sender<'_> {
-    /// Returns `true` if the keyless tombstones of this type are sent to the members.
-    pub(crate) fn shares_keyless(&self, state: &State, route: &Route) -> bool {
-        state.fleet.shares_keyless(self.config.is_annulus_only(route))
-    }
-
-    /// Returns a key's keyless tombstones if they are sent to the members.
-    pub(crate) fn shared_keyless(&self, key: &str) -> Option<Keyless> {
-        let state = self.contents.lock();
-        state.keyless.get(key).filter(|keyless| self.shares_keyless(&state, &keyless.codec.route)).cloned()
-    }
-
-    /// Broadcasts some of a key's keyless tombstones, if the members store them.
-    pub(crate) fn broadcast_keyless(&self, key: &str, tombstones: &Value, local: bool) {
-        let Some(keyless) = self.shared_keyless(key) else { return };
-        let Ok(encoded) = keyless.codec.encode(tombstones) else { return };
-        let broadcast = UserBroadcast {
-            key: format!("{key}{QUEUE_SUFFIX}").into(),
-            content: tombstones.content(),
-            version: 0,
-            local,
-            annulus_only: self.config.is_annulus_only(&keyless.codec.route),
-            payload: Keyless { encoded: encoded.into(), ..keyless }.pair(key).to_bytes(),
-            beats: Vec::new(),
-            retires: Vec::new(),
-            removes: None,
-        };
-        self.contents.lock().outputs.push_back(Output::Broadcast(broadcast));
     }
 }
 

@@ -227,7 +227,7 @@ impl Recorder<'_> {
 
 impl GossipStore {
     pub(crate) fn recorder(&self) -> Recorder<'_> {
-        self.sender().recorder
+        Recorder { config: &self.config, codecs: &self.codecs, contents: &self.contents }
     }
 
     /// Counts a state sent in a push/pull, and records its keys if the history is enabled.
