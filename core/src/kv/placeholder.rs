@@ -36,6 +36,6 @@ mod tests {
         let changes = [("a", false), ("a", true), ("a", false), ("a", false), ("ab", false)];
         let watch = without_placeholder(Box::pin(stream::iter(changes.map(|(key, exists)| change(key, exists)))), "a");
         let shown = watch.map(|change| format!("{} {}", change.key, change.entry.is_some())).collect::<Vec<_>>();
-        assert_eq!(shown.now_or_never().unwrap(), ["a true", "a false", "ab false"]);
+        assert_eq!(shown.now_or_never().unwrap_or_default(), ["a true", "a false", "ab false"]);
     }
 }

@@ -263,7 +263,7 @@ impl MultiCore {
             Input::OpDone { id, side, result } => self.ops.done(shared, id, side, result, now),
             Input::Amended { key, side, delta } => ops::amended(shared, &key, side, &delta, now),
             Input::Discarded { key, change, removed_at, is_delete } => {
-                retract::discarded(shared, &key, &change, removed_at, is_delete, now)
+                retract::discarded(shared, &key, &change, removed_at, is_delete, now);
             }
             Input::OpOnCachedDone { id, delta } => self.ops.on_cached_done(shared, id, delta, now),
             Input::TaskDone { id, result } => {
