@@ -72,6 +72,16 @@ fn a_late_write_is_retracted_although_the_delete_saw_its_tombstone() {
 }
 
 #[test]
+fn a_key_that_a_late_write_and_its_removal_left_empty_is_deleted() {
+    assert_eq!(run(54006, StoreKind::Memberlist, None), Ok(()));
+}
+
+#[test]
+fn a_mirrored_delete_of_a_deleted_key_keeps_its_time() {
+    assert_eq!(run(48934, StoreKind::Memberlist, None), Ok(()));
+}
+
+#[test]
 fn each_rule_is_needed() {
     let rules = [
         (OrderRule::MirrorAbsent, StoreKind::Memberlist),

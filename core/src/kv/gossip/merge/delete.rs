@@ -22,12 +22,22 @@ impl GossipStore {
     /// the codec has no [empty](crate::kv::Codec::empty) value to substitute. Returns [`StoreError::Refused`] if the
     /// key limit leaves no room to record the delete.
     pub fn delete(&mut self, now: Now, key: &str) -> Result<(), StoreError> {
+        self.delete_dated(now, key, |content| delete_time(content, now))
+    }
+
+    /// Deletes a key. For an application's value, `time` dates the delete, given the content that this node holds.
+    pub(super) fn delete_dated(
+        &mut self,
+        now: Now,
+        key: &str,
+        time: impl FnOnce(&Value) -> i64,
+    ) -> Result<(), StoreError> {
         let Some(mut stored) = self.contents.begin_operation(key).or_else(|| self.without_content(key)) else {
             return Ok(());
         };
         let earlier = stored.liveness;
         stored.liveness = match stored.codec.holds_values() {
-            true => earlier.deleted_at(delete_time(&stored.value, now)),
+            true => earlier.deleted_at(time(&stored.value)),
             false if earlier.deleted => earlier,
             false => earlier.deleted(now),
         };

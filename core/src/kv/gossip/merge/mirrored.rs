@@ -128,7 +128,8 @@ impl GossipStore {
             return Ok(());
         }
         let Some(live) = stored.filter(|stored| !stored.liveness.deleted) else {
-            return self.delete(backdated(now, at), key);
+            // A deleted key's content may have later stamps, which this delete has not seen.
+            return self.delete_dated(backdated(now, at), key, |_| at);
         };
         if live.liveness.since_micros > at {
             return self.merge_own(now, key, &live, &live.value, Liveness::default().deleted_at(at));

@@ -104,7 +104,8 @@ pub(crate) fn discarded(
     if let Some(rest) = minus(Some(change), crossed.as_ref(), now) {
         queue(shared, central, key, rest, Ground::Discarded, now);
     }
-    let Some(crossed) = live(crossed.as_ref(), now) else { return };
+    // Tombstones count too: a write that they have replaced may have created the key again, and left it empty.
+    let Some(crossed) = crossed.filter(|crossed| !crossed.is_empty()) else { return };
     // The check after a delivery would be too late: it accepts a newer version, whose removal gossip does not report.
     let undelivered = shared.durable.outbox[central.index()].pending(key, now);
     if let Some(undelivered) = live(within(undelivered.as_ref(), Some(&crossed), now).as_ref(), now)
