@@ -82,6 +82,11 @@ impl Loans {
         self.lent.get(&shard).is_some_and(|loan| loan.is_renewed && loan.spare.is_none())
     }
 
+    /// Ends the loan of a state that was returned before. Returns `false` if there is none.
+    pub(super) fn end_returned(&mut self, shard: u32) -> bool {
+        self.was_returned(shard) && self.lent.remove(&shard).is_some()
+    }
+
     /// Returns `true` if a live peer may still return a shard's state.
     pub(super) fn is_borrowed(&self, shard: u32, roster: &Roster) -> bool {
         self.borrower(shard, roster, false).is_some()

@@ -190,8 +190,8 @@ impl ShardMachine {
             let can_stay = self.may_keep(slot) && (is_running || self.loans.was_returned(shard));
             let has_failed = slot.failed.is_some() && slot.run.is_none() && self.is_target(shard);
             if let Some(reason) = self.drains.refusals.get(&shard).filter(|_| can_stay).map(|refusal| refusal.reason) {
-                // After a join, this node may have more shards than any plan can give it.
-                if !self.call_off(now, shard, &own, reason) && has_new_members {
+                // After a join or other call-offs, this node may have more shards than any plan can give it.
+                if !self.call_off(now, shard, &own, reason) && (self.loans.end_returned(shard) || has_new_members) {
                     self.slots[shard as usize].giver = None;
                 }
             } else if let Some(fallback) = slot.fallback.clone().filter(|_| has_failed) {

@@ -301,6 +301,12 @@ fn a_move_that_cannot_be_called_off_ends_despite_a_cut_link() {
     run(19, false, Faults::Planned).unwrap();
 }
 
+/// Three states are returned at once, and the old owner has room for only one.
+#[test]
+fn a_returned_state_is_not_lent_again_if_its_shard_cannot_stay() {
+    run(1612, false, Faults::Planned).unwrap();
+}
+
 /// Two joins follow each other, and the old owner can call off only some of the first one's moves.
 #[test]
 fn moves_of_a_join_that_cannot_be_called_off_continue_at_once() {
