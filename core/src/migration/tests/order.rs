@@ -82,6 +82,11 @@ fn a_mirrored_delete_of_a_deleted_key_keeps_its_time() {
 }
 
 #[test]
+fn a_mirrored_write_that_was_removed_meanwhile_takes_no_other_entries_along() {
+    assert_eq!(run(62430, StoreKind::Memberlist, None), Ok(()));
+}
+
+#[test]
 fn each_rule_is_needed() {
     let rules = [
         (OrderRule::MirrorAbsent, StoreKind::Memberlist),

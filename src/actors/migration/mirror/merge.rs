@@ -116,7 +116,8 @@ struct Write<'a> {
 impl Write<'_> {
     async fn run(&self, source: &Source) -> Result<TaskResult, StoreError> {
         match self.merge_unless_removed(source).await? {
-            TaskResult::Created if source.is_ok() => {
+            // If gossip orders the write, a mirrored delete discards it. An undo could take other nodes' writes along.
+            TaskResult::Created if source.is_ok() && self.ordering_gossip().is_none() => {
                 self.confirm_creation(&self.shared.peek(self.side.other(), self.key).await).await
             }
             result => Ok(result),
@@ -182,8 +183,6 @@ impl Write<'_> {
         let store = self.shared.side(self.side);
         if is_membership(self.delta) {
             store.delete(self.key).await?;
-        } else if let Some((gossip, at)) = self.ordering_gossip() {
-            gossip.write(self.key, |store, now| store.delete_mirrored(now, self.key, Some(self.delta), at)).await?;
         } else {
             let removal = Overwrite { seen: self.delta.clone(), with: None };
             overwrite::run(&*store, self.key, &removal, &self.shared.env).await?;

@@ -108,13 +108,11 @@ impl Actor {
         if before.is_some() || !may_create {
             return Ok(TaskResult::Value(before));
         }
-        if self.read(side.other()).await.0.is_some() {
+        let is_ordered = written_at.is_some() && self.is_gossip(side);
+        if is_ordered || self.read(side.other()).await.0.is_some() {
             return Ok(TaskResult::Created);
         }
-        match written_at.filter(|_| self.is_gossip(side)) {
-            Some(at) => self.gossip(|store, now| store.delete_mirrored(now, KEY, Some(delta), at))?,
-            None => self.overwrite(side, &Overwrite { seen: delta.clone(), with: None }).await?,
-        }
+        self.overwrite(side, &Overwrite { seen: delta.clone(), with: None }).await?;
         Err(absent())
     }
 
