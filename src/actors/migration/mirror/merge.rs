@@ -116,7 +116,8 @@ struct Write<'a> {
 impl Write<'_> {
     async fn run(&self, source: &Source) -> Result<TaskResult, StoreError> {
         match self.merge_unless_removed(source).await? {
-            // If gossip orders the write, a mirrored delete discards it. An undo could take other nodes' writes along.
+            // A write that gossip orders needs no undo, because the mirrored copy of a later delete discards it.
+            // An undo would delete the key there, including the entries that other nodes have written.
             TaskResult::Created if source.is_ok() && self.ordering_gossip().is_none() => {
                 self.confirm_creation(&self.shared.peek(self.side.other(), self.key).await).await
             }
