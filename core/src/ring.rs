@@ -44,6 +44,7 @@
 //! | Entries from peers are rejected if their timestamp is too old, too far in the future, or missing | `merge/admission/tests.rs` |
 //! | Each token has one owner, and two rings with the same digest (hash) have the same owners | `every_token_has_one_owner_…`, `equal_digests_imply_equal_owners_…` |
 //! | An instance's tokens and heartbeat are changed only by that instance | `a_merge_invents_nothing`, `lifecycle/tests/others.rs` |
+//! | The smaller side of a network partition removes no instance of the larger side | `lifecycle/tests/auto_forget.rs` |
 //! | An instance never returns to an earlier state unless it registers again | `lifecycle/tests.rs` |
 //! | If the store loses an instance's entry, the instance rewrites it with its original registration time | `lifecycle/tests.rs` |
 
@@ -68,7 +69,7 @@ pub use desc::{Desc, Instance, InstanceState, digest};
 pub use fan_out::{Batch, CallError, Quorum, Rest};
 pub use health::clock::HealthClock;
 pub use health::clock_offset::{ClockEstimate, ClockOffset, Offsets};
-pub use health::sightings::{MemberVerdict, Sightings};
+pub use health::sightings::Sightings;
 pub use lifecycle::{Edit, Input, Lifecycle, LifecycleConfig, LifecycleDurable, Output};
 pub use lookup::operation::{Operation, UnknownOperation};
 pub use lookup::options::{LookupStrategy, RingOptions};

@@ -3,7 +3,7 @@
 pub mod clock;
 pub mod clock_offset;
 pub mod late_heartbeats;
+pub mod membership;
 pub mod merge_detector;
 pub(super) mod sightings;
 pub mod verdict;
-pub(super) mod write_stall;

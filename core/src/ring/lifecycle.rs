@@ -18,18 +18,19 @@ mod repair;
 mod token_conflicts;
 mod transitions;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-pub use auto_forget::{DeferredRemovals, Forget};
+pub use auto_forget::evidence::GossipView;
+pub use auto_forget::{Deferral, DeferredRemovals, Forget};
 pub use config::LifecycleConfig;
 pub use edit::{Action, Edit, Findings, Foreign, Outcome, SurrenderedTokens};
 
-use self::auto_forget::Evidence;
+use self::auto_forget::evidence::Evidence;
 use self::duplicate_id::DuplicateIdDetector;
 use self::repair::RepairSchedule;
 use self::token_conflicts::{ConflictTracker, MissingTokens};
@@ -66,13 +67,8 @@ pub enum Input {
         /// The value, with or without tombstones.
         desc: Desc,
     },
-    /// The complete gossip membership. Member names are instance ids.
-    Members {
-        /// Members that are dead or have left.
-        gone: BTreeSet<Arc<str>>,
-        /// Members that are alive.
-        live: BTreeSet<Arc<str>>,
-    },
+    /// The gossip members or the primary store have changed.
+    Gossip(GossipView),
     /// Set or clear the read-only flag.
     SetReadOnly(bool),
     /// The hand-over with this id has finished.
@@ -302,7 +298,7 @@ impl Lifecycle {
             Input::Tick => {}
             Input::CasDone { id, result, findings } => self.cas_done(now, id, result, *findings),
             Input::Observed { desc } => self.observed(now, desc),
-            Input::Members { gone, live } => self.evidence.verdicts(gone, &live),
+            Input::Gossip(view) => self.evidence.gossip(view),
             Input::SetReadOnly(read_only) => {
                 if self.life.own.read_only != read_only {
                     self.life.own.read_only = read_only;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use annulus_core::cold::ColdSort as _;
-use annulus_core::ring::MemberVerdict;
+use annulus_core::ring::health::membership::{MemberStatus, MemberVerdict};
 use annulus_core::swim::{Detour, ForeignLabels, HeardLabels, MAX_ZONES, Member, NodeRole, QueuedUpdates};
 use annulus_core::wire::Label;
 use annulus_core::wire::message::{MemberState, NodeName};
@@ -71,13 +71,22 @@ impl Members {
         self.list.iter().filter(|member| member.is_live()).nth(1).is_some()
     }
 
-    /// Returns the liveness of the member whose name is the instance id `id`.
-    pub(crate) fn verdict(&self, id: &str) -> MemberVerdict {
-        self.find(id).map_or(MemberVerdict::Unknown, |member| match member.is_live() {
-            true => MemberVerdict::Live,
-            false if self.replaced.contains(&member.name) => MemberVerdict::Replaced,
-            false => MemberVerdict::Gone,
-        })
+    /// Returns whether any live member is not known to run Annulus.
+    pub(crate) fn has_foreign_member(&self) -> bool {
+        self.list.iter().any(|member| member.is_live() && !member.reads_own_types())
+    }
+
+    /// Returns the status of the member with this name, on which the health of its instance depends.
+    pub(crate) fn status(&self, name: &str) -> Option<MemberStatus> {
+        let member = self.find(name)?;
+        let verdict = match member.state {
+            MemberState::Alive => MemberVerdict::Alive,
+            MemberState::Suspect => MemberVerdict::Suspected,
+            _ if self.replaced.contains(&member.name) => MemberVerdict::Replaced,
+            MemberState::Dead => MemberVerdict::Failed,
+            MemberState::Left => MemberVerdict::Left,
+        };
+        Some(MemberStatus { verdict, since: member.since, is_foreign: !member.reads_own_types() })
     }
 
     /// Returns the zones advertised by live members, sorted by name. Only the 16 largest are returned.

@@ -16,9 +16,8 @@ use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Supervised, WrapFuture};
 use annulus_core::backoff::Backoff;
-use annulus_core::ring::lifecycle::{Action, Edit, Input, Lifecycle, Output};
+use annulus_core::ring::lifecycle::{Action, Edit, GossipView, Input, Lifecycle, Output};
 use annulus_core::swim::Member;
-use annulus_core::wire::message::MemberState;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
@@ -51,6 +50,8 @@ pub(crate) struct Heartbeat {
     save_flag_at: Option<Instant>,
     /// The member list last passed to the core.
     members: Arc<[Arc<Member>]>,
+    /// Whether the core was last told that the ring is read from gossip.
+    is_in_gossip: bool,
     /// Start time of the pending write.
     writing: Option<Instant>,
     /// The time since which the store has been rejecting this node's writes.
@@ -84,6 +85,7 @@ impl Heartbeat {
             saving_flag: false,
             save_flag_at: None,
             members: Arc::default(),
+            is_in_gossip: false,
             writing: None,
             refused: None,
             held: None,
@@ -202,10 +204,9 @@ impl Heartbeat {
         if lasts(self.writing, timeout / 3) {
             self.written(false);
         }
-        let (lost, stopped, judged) = {
-            let health_clock = self.shared.view.health_clock();
-            (health_clock.is_lost(), health_clock.writes_stalled(now), health_clock.health_at(now))
-        };
+        let lost = self.shared.view.health_clock().is_lost();
+        let stopped_for = self.shared.view.health_clock().stopped_for().filter(|_| !lost);
+        let stopped = stopped_for.is_some();
         if std::mem::replace(&mut self.stopped, stopped) != stopped {
             self.shared.view.watcher.do_send(RefreshHealth);
         }
@@ -225,7 +226,6 @@ impl Heartbeat {
             return reports::clear_write_problems(&self.shared);
         }
         let answer = self.last_error.as_deref().unwrap_or("no response");
-        let stopped_for = stopped.then(|| now.unix.saturating_sub(judged));
         reports::writes_refused(&self.shared, answer, stopped_for);
     }
 
@@ -285,20 +285,20 @@ impl Heartbeat {
         }));
     }
 
-    /// Passes the live and departed gossip members to the core for auto-forget, if they changed.
+    /// Passes the gossip members and the kind of the primary store to the core for auto-forget, if they changed.
     fn update_members(&mut self) {
         let Some(members) = &self.shared.members else { return };
-        let list = members.load().list.clone();
-        if self.shared.config.auto_forget_unhealthy_periods == 0 || Arc::ptr_eq(&list, &self.members) {
+        let members = members.load();
+        let holds_ring = self.shared.is_in_gossip();
+        let is_unchanged = Arc::ptr_eq(&members.list, &self.members) && holds_ring == self.is_in_gossip;
+        if self.shared.config.auto_forget_unhealthy_periods == 0 || is_unchanged {
             return;
         }
-        let names = |wanted: fn(&Member) -> bool| {
-            list.iter().filter(|member| wanted(member)).map(|member| member.name.to_string().into()).collect()
-        };
-        let gone = names(|member| matches!(member.state, MemberState::Dead | MemberState::Left));
-        let live = names(|member| member.is_live());
-        self.members = list;
-        self.lifecycle.handle(self.shared.env.now(), Input::Members { gone, live });
+        self.members = members.list.clone();
+        self.is_in_gossip = holds_ring;
+        let status = |member: &Arc<Member>| Some((member.name.as_str().into(), members.status(member.name.as_str())?));
+        let members = members.list.iter().filter_map(status).collect();
+        self.lifecycle.handle(self.shared.env.now(), Input::Gossip(GossipView { members, holds_ring }));
     }
 
     fn set_timer(&mut self, ctx: &mut Context<Self>) {
@@ -320,6 +320,7 @@ impl Actor for Heartbeat {
             reports::tokens_held(&this.shared, this.lifecycle.tokens_lost_to());
             this.pump(ctx);
         });
+        self.update_members();
         self.save_tokens(ctx);
         self.pump(ctx);
     }

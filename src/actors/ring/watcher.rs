@@ -3,6 +3,7 @@
 mod clock_skew;
 mod instance_changes;
 mod late_heartbeats;
+mod members;
 mod reports;
 pub(crate) mod route_counts;
 pub(crate) mod shadow;
@@ -19,11 +20,13 @@ use actix::{
 };
 use annulus_core::clock::Now;
 use annulus_core::kv::{KeyChange, Store};
+use annulus_core::ring::health::clock::READ_INTERVAL;
 use annulus_core::ring::health::late_heartbeats::late_instances;
-use annulus_core::ring::{Desc, Instance, MemberVerdict, Snapshot};
+use annulus_core::ring::{Desc, Instance, Snapshot};
 use annulus_core::shared_map::Change;
 
 use self::clock_skew::ClockSkewDetector;
+use self::members::RingMembers;
 use self::reports::RingReports;
 use self::shared::{RingShared, RingSource};
 use self::verdict::VerdictReports;
@@ -36,7 +39,7 @@ use crate::actors::protocol::{RefreshHealth, RingObserved, drillable};
 /// and the interval between reads.
 const DIAGNOSE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Interval at which an unchanged ring is checked for problems and its instances' health is re-evaluated.
+/// Interval at which an unchanged ring is checked for problems.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum tokens to sort on the node's thread, about a millisecond of work. Larger changes use a blocking thread.
@@ -67,11 +70,6 @@ impl RingWatcher {
             verdict: VerdictReports::default(),
             diagnosis: None,
         }
-    }
-
-    /// Returns the time against which heartbeats are evaluated. A store outage must not make instances unhealthy.
-    fn health_at(&self) -> Duration {
-        self.shared.health_clock().health_at(self.shared.env.now())
     }
 
     /// Raises or clears `store_lost`. During an outage the ring appears unchanged, so the outage must be reported.
@@ -115,29 +113,26 @@ impl RingWatcher {
     fn publish(&mut self, desc: &Desc, ctx: &mut Context<Self>) {
         let before = self.shared.snapshot.load_full();
         let now = self.shared.env.now();
-        let health_at = {
+        let time = {
             let mut health_clock = self.shared.health_clock();
-            if let Some(pause) = health_clock.detect_pause(now) {
+            let time = health_clock.read(now);
+            if let Some(pause) = health_clock.take_pause() {
                 let pause = humantime::format_duration(Duration::from_secs(pause.as_secs()));
                 tracing::warn!(ring = %self.shared.name, %pause,
                     "this process was paused or its clock was changed; allowing extra time for heartbeats");
             }
-            health_clock.health_at(now)
+            time
         };
-        let sightings = {
-            let mut sightings = self.shared.sightings.lock();
-            let members = self.shared.members.as_ref().map(|members| members.load());
-            sightings.update(desc, now, |id| {
-                members.as_ref().map_or(MemberVerdict::NoGossip, |members| members.verdict(id))
-            });
-            sightings.clone()
-        };
+        let mut sightings = self.shared.sightings.lock();
+        sightings.update(desc, time, &RingMembers { ring: &self.shared, desc });
         if before.tokens_to_arrange(desc) <= MAX_INLINE_TOKENS {
-            let next = before.with_times(desc, health_at, now.unix, &sightings);
+            let next = before.with_times(desc, time.at, now.unix, &sightings);
+            drop(sightings);
             return self.install_snapshot(next, now, ctx);
         }
         let desc = desc.clone();
-        let arrange = move || before.with_times(&desc, health_at, now.unix, &sightings);
+        let sightings = sightings.clone();
+        let arrange = move || before.with_times(&desc, time.at, now.unix, &sightings);
         // `wait` blocks the mailbox until the snapshot is built, so snapshots are published in order.
         ctx.wait(self.shared.env.spawn_blocking(arrange).into_actor(self).map(move |next, this, ctx| match next {
             Ok(next) => this.install_snapshot(next, now, ctx),
@@ -188,10 +183,12 @@ impl RingWatcher {
         // Wake 1 ms after the next health change, so that it has taken effect. Also wake at least once a second, for
         // two reasons: the health clock is suspended during a store outage, and a long sleep must not be mistaken for a
         // pause of the process.
+        let now = self.shared.env.now();
+        let health_at = self.shared.health_clock().read(now).at;
         let at = self.shared.snapshot.load().next_health_change().unwrap_or(Duration::MAX);
-        let wait = at.saturating_sub(self.health_at()).saturating_add(Duration::from_millis(1));
-        let wait = wait.clamp(Duration::from_millis(50), REPORT_INTERVAL);
-        let at = self.shared.env.instant() + wait;
+        let wait = at.saturating_sub(health_at).saturating_add(Duration::from_millis(1));
+        let wait = wait.clamp(Duration::from_millis(50), READ_INTERVAL);
+        let at = now.mono + wait;
         match self.timer {
             // Keep the current timer if it fires early enough. This is the case after most heartbeats.
             Some((known, _)) if known <= at => return,

@@ -80,7 +80,6 @@ pub(super) fn start_ring(
 ) -> RingEntry {
     let key = config.kv.full_key(&ring.key);
     let options = options(ring);
-    let grace = health_clock(ring);
     let members = gossip.map(|gossip| &gossip.members);
     let shadow = shadow.map(|shadow| start_shadow(spawner, config, ring, &options, shadow, members, events));
     let source = RingSource::Store(store.used_by(format!("{}-ring", ring.name)));
@@ -100,7 +99,7 @@ pub(super) fn start_ring(
         ring.name.clone(),
         key.clone(),
         (&options, ring.placement),
-        grace,
+        health_clock(ring),
         source,
         events.clone(),
         links,
@@ -145,7 +144,7 @@ fn health_clock(ring: &RingConfig) -> HealthClock {
     let timeout = ring.heartbeat_timeout;
     let period = ring.heartbeat_period;
     let patience = (timeout / 2).min(timeout.saturating_sub(period)).max(period.mul_f64(1.5));
-    HealthClock::new(timeout + period).with_write_timeout(patience)
+    HealthClock::new(patience)
 }
 
 /// Starts watching the same ring in the secondary store.
@@ -158,7 +157,6 @@ fn start_shadow(
     members: Option<&Arc<ArcSwap<Members>>>,
     events: &EventHub,
 ) -> Arc<ShadowRing> {
-    let grace = health_clock(ring);
     let source = RingSource::Shadow(shadow.clone());
     let context = Context::<RingWatcher>::new();
     let links = RingLinks {
@@ -173,8 +171,15 @@ fn start_shadow(
         watcher: context.address().recipient(),
     };
     let key = config.kv.full_key(&ring.key);
-    let shared =
-        RingShared::new(ring.name.clone(), key, (options, ring.placement), grace, source, events.clone(), links);
+    let shared = RingShared::new(
+        ring.name.clone(),
+        key,
+        (options, ring.placement),
+        health_clock(ring),
+        source,
+        events.clone(),
+        links,
+    );
     spawner.spawn_in(context, format!("shadow-watcher/{}", ring.name), RingWatcher::new(shared.clone()));
     Arc::new(ShadowRing::new(events.env().clone(), shared.snapshot.clone(), config.migration.shadow_lookups))
 }

@@ -1,9 +1,9 @@
 //! A ring's health verdict: healthy, degraded or failing, with the cause and its effect on lookups.
 
-mod deaths;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod unreachable;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,12 +13,11 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use self::deaths::GossipDeaths;
+use self::unreachable::Unreachable;
+use super::sightings::{Failures, Sightings};
 use crate::clock::Now;
 use crate::cold::ColdSort as _;
-use crate::ring::{
-    Availability, Heartbeat, InstanceState, MemberVerdict, Operation, Placement, RingInstance, Snapshot,
-};
+use crate::ring::{Availability, Heartbeat, InstanceState, Operation, Placement, RingInstance, Snapshot};
 
 /// Maximum entries in [`RingVerdict::dead`] and [`RingVerdict::unreachable`].
 const MAX_LISTED_DEAD: usize = 100;
@@ -159,7 +158,8 @@ pub struct HealthMonitor {
     /// Whether the current failure is reported as a fault. Once set, this stays set until the ring recovers.
     failure_is_fault: bool,
     few_zones_since: Option<Instant>,
-    gossip_deaths: GossipDeaths,
+    /// The instances whose gossip members have failed.
+    failures: Failures,
     /// The instances that share an address, each with the Unix time at which that was first seen.
     sharing_since: BTreeMap<Arc<str>, i64>,
     suspect: Suspect,
@@ -183,7 +183,7 @@ impl HealthMonitor {
             failing_since: Some(now.mono),
             failure_is_fault: false,
             few_zones_since: None,
-            gossip_deaths: GossipDeaths::default(),
+            failures: Failures::new(),
             sharing_since: BTreeMap::new(),
             suspect: Suspect::Instances,
             late: BTreeSet::new(),
@@ -193,17 +193,8 @@ impl HealthMonitor {
 
     /// Records the instances that gossip has declared dead. Lookups may use them while they have a recent heartbeat,
     /// but the ring is not healthy meanwhile.
-    ///
-    /// `member` must return [`MemberVerdict::Gone`] only for a member that failed. `may_have_returned` receives the
-    /// time of a death, and returns whether the instance may since have restarted without a member of its name.
-    pub fn observe_members(
-        &mut self,
-        snapshot: &Snapshot,
-        member: impl Fn(&str) -> MemberVerdict,
-        may_have_returned: impl Fn(Instant) -> bool,
-        now: Now,
-    ) {
-        self.gossip_deaths.observe(snapshot, member, may_have_returned, now);
+    pub fn set_failures(&mut self, sightings: &Sightings) {
+        self.failures = sightings.failures();
     }
 
     /// Records a cause outside the ring that can make instances appear dead or missing.
@@ -259,7 +250,7 @@ impl HealthMonitor {
         // redundancy only with three or more replicas.
         let lacks_redundancy = shares.at_risk > 0.0 && options.replication_factor > 2;
         let blocks_shards = shards_lack_quorum(snapshot);
-        let unreachable = self.gossip_deaths.unreachable(snapshot);
+        let unreachable = Unreachable::of(snapshot, &self.failures);
         let shares_address = !snapshot.shared_addresses().is_empty();
         let health = if shares.unwritable > 0.0 || shares.unreadable > 0.0 || blocks_shards {
             Health::Failing
@@ -309,7 +300,7 @@ impl HealthMonitor {
     pub fn faults(&mut self, snapshot: &Snapshot, outage: bool, now: Now) -> Vec<(RingFault, String)> {
         let verdict = self.verdict(snapshot, outage, now);
         let timeout = snapshot.options().heartbeat_timeout;
-        let unreachable = self.gossip_deaths.unreachable(snapshot);
+        let unreachable = Unreachable::of(snapshot, &self.failures);
         let has_crashed = |(one, last): (&RingInstance, Heartbeat)| {
             !last.fresh && !has_just_stopped(one, last, timeout, now) && !self.late.contains(&one.id)
         };
@@ -333,9 +324,17 @@ impl HealthMonitor {
         let few_zones = has_held_for(&mut self.few_zones_since, lacks_zones, timeout, now.mono);
         let faults = fault.into_iter().chain(few_zones.then_some(RingFault::TooFewZones));
         let faults = faults.chain(self.confirm_shared_address(snapshot, now).then_some(RingFault::SharedAddress));
+        // Lookups skip an instance that only sends from each of its deaths in gossip until its next heartbeat.
+        let only_sends = |one: &DeadInstance| self.failures.get(&*one.id).is_some_and(|failure| failure.only_sends);
+        let is_inbound = match verdict.dead.as_slice() {
+            [] => !unreachable.sending.is_empty(),
+            dead => {
+                dead.iter().all(|one| only_sends(one) && one.dead_for_s.is_some_and(|age| age <= timeout.as_secs()))
+            }
+        };
         let suspect = match self.suspect {
             Suspect::Instances | Suspect::Seeds if stopped_together(snapshot, now) => Suspect::Store,
-            Suspect::Instances if !unreachable.sending.is_empty() => Suspect::Inbound,
+            Suspect::Instances if is_inbound => Suspect::Inbound,
             suspect => suspect,
         };
         faults

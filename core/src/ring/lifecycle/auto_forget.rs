@@ -7,16 +7,22 @@
 //! - Gossip reported its member as dead or departed.
 //! - It sent no heartbeat during the whole period, while local heartbeats were succeeding.
 //!
-//! No instance is removed while local heartbeats fail, or for a heartbeat timeout afterwards. Neither is one while
-//! gossip has other live members but no heartbeat arrives, unless gossip has reported all other instances as gone.
+//! A central store refuses the writes of a node that is cut off, but gossip accepts them on both sides of a partition.
+//! There, the instances that fell silent within a heartbeat timeout of each other are evaluated together, and are
+//! removed only if at least as many were heard from later. The ring's own timestamps show that, so a restarted node
+//! comes to the same result. An instance that left in order needs no such evidence.
+//!
+//! No instance is removed while local heartbeats fail, or for a heartbeat timeout afterwards. Neither is one while no
+//! heartbeat arrives although an instance's member may be alive.
 
-use std::collections::{BTreeMap, BTreeSet};
+pub(super) mod evidence;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::ring::desc::Desc;
+use crate::ring::desc::{Desc, Instance, InstanceState};
 use crate::ring::merge::future_timestamps::{Horizon, MAX_CLOCK_SKEW};
-use crate::shared_map::Change;
 
 /// Maximum number of ids listed in [`DeferredRemovals`].
 const MAX_LISTED_IDS: usize = 8;
@@ -25,18 +31,32 @@ const MAX_LISTED_IDS: usize = 8;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forget {
     /// An instance counts as long dead if its heartbeat is older than this.
-    pub after: Duration,
+    after: Duration,
     /// An instance counts as alive if its heartbeat is no older than this.
-    pub timeout: Duration,
-    /// Instances known to be gone from gossip or from a long silence, each with its last heartbeat. An instance that
-    /// has sent a later heartbeat does not count as gone.
-    pub gone: BTreeMap<Arc<str>, i64>,
-    /// Instances silent for longer than `after`, with their last heartbeats. Used when a heartbeat is in the future and
-    /// so has no age.
-    pub silent: BTreeMap<Arc<str>, i64>,
-    /// If `true`, no instance is removed, because this node receives no heartbeats, or was recently suspended or cut
-    /// off from the store.
-    pub wait: bool,
+    timeout: Duration,
+    /// An instance is known to be gone if this node has watched a longer silence.
+    max_silence: Duration,
+    observations: BTreeMap<Arc<str>, Observation>,
+    is_in_gossip: bool,
+    /// Whether this node receives no heartbeats, or was recently suspended or cut off from the store.
+    lacks_contact: bool,
+}
+
+/// What this node has seen of an instance since its last heartbeat.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Observation {
+    /// The heartbeat's timestamp. The observation does not apply to a later heartbeat.
+    timestamp: i64,
+    /// How long this node has watched for the next heartbeat.
+    silence: Duration,
+    departure: Option<Departure>,
+}
+
+/// How an instance's member has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Departure {
+    Failed,
+    Left,
 }
 
 /// Long-dead instances that were not removed.
@@ -50,161 +70,104 @@ pub struct DeferredRemovals {
     pub fresh: usize,
     /// The number of instances in the ring, including this one.
     pub all: usize,
-    /// Whether the removals were deferred because of [`Forget::wait`].
-    pub waits: bool,
+    /// The reason that is likely to last longest.
+    pub reason: Deferral,
+}
+
+/// The reason why a long-dead instance is not removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Deferral {
+    /// Most of the ring appears dead, and neither gossip nor a long silence has confirmed the death yet.
+    Unconfirmed,
+    /// This node receives no heartbeats, or was recently suspended or cut off from the store.
+    NoContact,
+    /// The ring is in gossip, and more instances fell silent with this one than were heard from later.
+    Outnumbered,
+}
+
+/// Another instance, as of one edit.
+struct Other {
+    id: Arc<str>,
+    /// The seconds since its last heartbeat.
+    age: i64,
+    is_fresh: bool,
+    is_long_dead: bool,
+    /// Whether gossip or a long silence has confirmed its death.
+    is_gone: bool,
+    has_left: bool,
 }
 
 impl Forget {
     /// Removes the long-dead instances that meet the criteria. Returns their ids, and the removals that were deferred.
     /// `clock` is in Unix seconds.
     pub(super) fn apply(&self, desc: &mut Desc, own: &str, clock: i64) -> (Vec<Arc<str>>, Option<DeferredRemovals>) {
-        // A future timestamp does not show liveness, but one that stops changing shows that the instance is dead.
         let horizon = Horizon::of(desc.live().map(|(_, entry)| entry), clock, MAX_CLOCK_SKEW);
-        let secs = |duration: Duration| i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
-        let mut fresh = 1;
-        let mut all = 1;
-        let mut dead = Vec::new();
-        for (id, entry) in desc.live().filter(|(id, _)| ***id != *own) {
-            let age = clock.saturating_sub(entry.timestamp);
-            all += 1;
-            let last_is = |known: &BTreeMap<Arc<str>, i64>| known.get(id).is_some_and(|last| entry.timestamp <= *last);
-            let ahead = horizon.is_ahead(entry.timestamp);
-            let gone = last_is(&self.gone);
-            let silent = age < 0 && last_is(&self.silent);
-            fresh += usize::from(!ahead && !silent && age <= secs(self.timeout));
-            if age > secs(self.after) || silent || (ahead && gone) {
-                dead.push((id.clone(), gone));
-            }
+        let entries = desc.live().filter(|(id, _)| ***id != *own);
+        let mut others: Vec<Other> = entries.map(|(id, entry)| self.evaluate(id, entry, horizon, clock)).collect();
+        others.sort_by_key(|other| other.age);
+        let fresh = 1 + others.iter().filter(|other| other.is_fresh).count();
+        let all = 1 + others.len();
+
+        let mut forgotten = Vec::new();
+        let mut held = BTreeMap::new();
+        for other in others.iter().filter(|other| other.is_long_dead) {
+            let deferral = if self.is_in_gossip && !other.has_left && self.is_outnumbered_by(other, &others) {
+                // The survivors may not have had time for a heartbeat that counts.
+                if other.age <= secs(self.timeout).saturating_mul(2) {
+                    continue;
+                }
+                Deferral::Outnumbered
+            } else if self.lacks_contact {
+                Deferral::NoContact
+            } else if fresh * 2 <= all && !other.is_gone {
+                Deferral::Unconfirmed
+            } else {
+                desc.instances.remove(&other.id);
+                forgotten.push(other.id.clone());
+                continue;
+            };
+            held.insert(other.id.clone(), deferral);
         }
-        let most = fresh * 2 > all;
-        let (forgotten, held): (Vec<_>, Vec<_>) = dead.into_iter().partition(|(_, gone)| !self.wait && (most || *gone));
-        let forgotten: Vec<Arc<str>> = forgotten.into_iter().map(|(id, _)| id).collect();
-        for id in &forgotten {
-            desc.instances.remove(id);
-        }
-        let held_back = (!held.is_empty()).then(|| DeferredRemovals {
+        let held_back = held.values().max().map(|reason| DeferredRemovals {
+            dead: held.keys().take(MAX_LISTED_IDS).cloned().collect(),
             count: held.len(),
-            dead: held.into_iter().take(MAX_LISTED_IDS).map(|(id, _)| id).collect(),
             fresh,
             all,
-            waits: self.wait,
+            reason: *reason,
         });
         (forgotten, held_back)
     }
+
+    fn evaluate(&self, id: &Arc<str>, entry: &Instance, horizon: Horizon, clock: i64) -> Other {
+        let seen = self.observations.get(id).filter(|seen| entry.timestamp <= seen.timestamp);
+        let seen = seen.copied().unwrap_or_default();
+        // A future timestamp does not show liveness, but one that stops changing shows that the instance is dead.
+        let age = clock.saturating_sub(entry.timestamp).max(secs(seen.silence));
+        let is_ahead = horizon.is_ahead(entry.timestamp);
+        let is_gone = seen.departure.is_some() || seen.silence > self.max_silence;
+        Other {
+            id: id.clone(),
+            age,
+            is_fresh: !is_ahead && age <= secs(self.timeout),
+            is_long_dead: age > secs(self.after) || (is_ahead && is_gone),
+            is_gone,
+            has_left: match seen.departure {
+                Some(departure) => departure == Departure::Left,
+                None => entry.state == InstanceState::Leaving,
+            },
+        }
+    }
+
+    /// Returns whether more instances fell silent within a heartbeat timeout of `dead` than were heard from later,
+    /// counting this one. `others` is sorted by age.
+    fn is_outnumbered_by(&self, dead: &Other, others: &[Other]) -> bool {
+        let window = secs(self.timeout);
+        let later = others.partition_point(|other| other.age < dead.age.saturating_sub(window));
+        let together = others.partition_point(|other| other.age <= dead.age.saturating_add(window)) - later;
+        together > later + 1
+    }
 }
 
-/// Evidence about other instances, beyond the age of their heartbeats.
-#[derive(Debug)]
-pub(super) struct Evidence {
-    period: Duration,
-    timeout: Duration,
-    /// Members that gossip reported as dead or departed and has not seen alive since.
-    gone: BTreeSet<Arc<str>>,
-    /// Whether gossip has other live members.
-    has_peers: bool,
-    /// Each instance's last heartbeat, and the value of `watched` when that heartbeat was first seen.
-    heard: BTreeMap<Arc<str>, (i64, Duration)>,
-    /// The last ring delivered by the watch.
-    seen: Desc,
-    /// Total observation time, counting only periods in which local heartbeats succeeded.
-    watched: Duration,
-    confirmed: Option<Instant>,
-    /// No instance is removed before this time.
-    wait_until: Option<Instant>,
-}
-
-impl Evidence {
-    pub(super) fn new(heartbeat_period: Duration, heartbeat_timeout: Duration) -> Self {
-        let period = if heartbeat_period.is_zero() { super::MAX_BACKOFF } else { heartbeat_period };
-        Self {
-            period,
-            timeout: heartbeat_timeout,
-            gone: BTreeSet::new(),
-            has_peers: false,
-            heard: BTreeMap::new(),
-            seen: Desc::default(),
-            watched: Duration::ZERO,
-            confirmed: None,
-            wait_until: None,
-        }
-    }
-
-    /// Records a successful local write.
-    pub(super) fn confirmed(&mut self, now: Instant) {
-        if self.overdue(now) {
-            self.failed(now);
-        }
-        self.watched = self.watched(now);
-        self.confirmed = Some(now);
-    }
-
-    /// Records a failed local write. Other instances' writes may have failed too, and need time to recover.
-    pub(super) fn failed(&mut self, now: Instant) {
-        self.wait_until = Some(now + self.timeout + self.period);
-    }
-
-    /// Records gossip membership. Dead members are remembered here even after gossip drops them.
-    pub(super) fn verdicts(&mut self, gone: BTreeSet<Arc<str>>, live: &BTreeSet<Arc<str>>) {
-        self.has_peers = live.len() > 1;
-        self.gone.retain(|id| !live.contains(id));
-        // Track only members that are in the ring, which bounds the set.
-        self.gone.extend(gone.into_iter().filter(|id| self.heard.contains_key(id)));
-    }
-
-    /// Records the ring delivered by the watch.
-    pub(super) fn observed(&mut self, now: Instant, desc: &Desc, own: &str) {
-        let watched = self.watched(now);
-        let seen = std::mem::replace(&mut self.seen, desc.clone());
-        for Change { key: id, after, .. } in desc.changes_since(&seen).filter(|change| **change.key != *own) {
-            let Some(entry) = after.filter(|entry| !entry.state.is_left()) else {
-                self.heard.remove(id);
-                self.gone.remove(id);
-                continue;
-            };
-            let heard = self.heard.entry(id.clone()).or_insert((entry.timestamp, watched));
-            if heard.0 != entry.timestamp {
-                *heard = (entry.timestamp, watched);
-            }
-        }
-    }
-
-    /// Returns the removal criteria for the next heartbeat.
-    pub(super) fn forget(&self, now: Instant, after: Duration) -> Forget {
-        let watched = self.watched(now);
-        // Add a margin, so that a local pause too short to detect does not count as remote silence.
-        let silence = after + 2 * self.period;
-        let silent = |since: Duration| watched.saturating_sub(since) > silence;
-        let gone = self.heard.iter().filter(|(id, (_, since))| self.gone.contains(*id) || silent(*since));
-        let quiet = self.heard.iter().filter(|(_, (_, since))| watched.saturating_sub(*since) > after);
-        Forget {
-            after,
-            timeout: self.timeout,
-            gone: gone.map(|(id, (last, _))| (id.clone(), *last)).collect(),
-            silent: quiet.map(|(id, (last, _))| (id.clone(), *last)).collect(),
-            wait: self.overdue(now)
-                || self.receives_nothing(watched)
-                || self.wait_until.is_some_and(|until| now < until),
-        }
-    }
-
-    /// Returns `true` if all other instances are silent although some may be alive. A write to gossip succeeds even if
-    /// nothing reaches this node, so local heartbeats do not show that others could have arrived.
-    fn receives_nothing(&self, watched: Duration) -> bool {
-        self.has_peers
-            && self.heard.values().all(|(_, since)| watched.saturating_sub(*since) > self.timeout)
-            && self.heard.keys().any(|id| !self.gone.contains(id))
-    }
-
-    /// Returns the total observation time up to `now`. The time since the last successful write counts for at most 1.1
-    /// heartbeat periods, so that a pause of this process is not counted in full.
-    fn watched(&self, now: Instant) -> Duration {
-        let since = self.confirmed.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
-        self.watched + since.min(self.period.mul_f64(1.1))
-    }
-
-    /// Returns `true` if the last successful write is overdue because the process was suspended or the store hung.
-    fn overdue(&self, now: Instant) -> bool {
-        let limit = self.period.mul_f64(1.5) + Duration::from_secs(1);
-        self.confirmed.is_some_and(|at| now.saturating_duration_since(at) > limit)
-    }
+fn secs(duration: Duration) -> i64 {
+    i64::try_from(duration.as_secs()).unwrap_or(i64::MAX)
 }

@@ -329,7 +329,7 @@ impl Edit {
         entry.timestamp = match stored {
             None => now,
             // Keep the stored timestamp only if it is not in the future. A future timestamp must keep changing to show
-            // that the instance is alive (`ring/health/sightings.rs`).
+            // that the instance is alive (`ring/health/sightings/ages.rs`).
             Some(stored) if stored.same_content(&entry) && stored.timestamp <= clock => now.max(stored.timestamp),
             Some(stored) => now.max(stored.timestamp.saturating_add(1)),
         };

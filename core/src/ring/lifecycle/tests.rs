@@ -6,6 +6,7 @@ use crate::ring::RingRules;
 use InstanceState::{Active, Joining, Leaving, Left, Pending, Unknown};
 use rand::SeedableRng;
 
+mod auto_forget;
 mod clocks;
 mod hand_over;
 mod others;

@@ -126,8 +126,8 @@ impl Lifecycle {
     fn next_action(&self, now: Now) -> Option<Action> {
         let heartbeat = || {
             let due = self.heartbeat_at.is_some_and(|at| now.mono >= at);
-            let forget = self.config.forget_after().map(|after| self.evidence.forget(now.mono, after));
-            (due || self.dirty).then_some(Action::Publish { forget })
+            let forget = || self.config.forget_after().map(|after| self.evidence.forget(now.mono, after));
+            (due || self.dirty).then(|| Action::Publish { forget: forget() })
         };
         let observes = !self.config.observe_period.is_zero() || self.config.hand_over.is_some();
         match self.life.phase {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::migration::MigrationStatus;
-use annulus_core::ring::lifecycle::{Findings, SurrenderedTokens};
+use annulus_core::ring::lifecycle::{Deferral, Findings, SurrenderedTokens};
 
 use super::shared::HeartbeatShared;
 use crate::actors::diagnostics::events::EventHub;
@@ -131,12 +131,16 @@ pub(super) fn auto_forget(shared: &HeartbeatShared, forgets: bool, findings: &Fi
         }
         return;
     };
-    let why = match held.waits {
-        true => {
+    let why = match held.reason {
+        Deferral::NoContact => {
             "this node receives no heartbeats, or its own heartbeats failed recently, so the instances may be alive"
                 .to_owned()
         }
-        false => format!(
+        Deferral::Outnumbered => "more instances fell silent at that time than this node has heard from since, so it \
+                                  may be on the smaller side of a network partition. The node waits until they return \
+                                  or are replaced"
+            .to_owned(),
+        Deferral::Unconfirmed => format!(
             "only {} of {} instances, including this one, have a recent heartbeat, so this node's view may be \
              wrong. The node waits until gossip confirms that the other instances are gone, or until it has watched \
              them for {}",

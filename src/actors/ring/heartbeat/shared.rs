@@ -100,11 +100,15 @@ pub(crate) struct HeartbeatShared {
 }
 
 impl HeartbeatShared {
-    /// Returns whether writes are waiting for the first join, and so have not reached a store.
-    pub(super) fn awaits_seeds(&self) -> bool {
+    /// Returns whether gossip is the node's only or primary store.
+    pub(super) fn is_in_gossip(&self) -> bool {
         let primary = self.mirror.as_ref().map_or_else(|| self.store.kind(), |mirror| mirror.status.load().primary);
         primary == StoreKind::Memberlist
-            && self.joined.as_ref().is_some_and(|joined| *joined.borrow() == JoinState::Trying)
+    }
+
+    /// Returns whether writes are waiting for the first join, and so have not reached a store.
+    pub(super) fn awaits_seeds(&self) -> bool {
+        self.is_in_gossip() && self.joined.as_ref().is_some_and(|joined| *joined.borrow() == JoinState::Trying)
     }
 
     /// Returns `count`, or 0 once the instance has left.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Recipient;
-use annulus_core::clock::Now;
 use annulus_core::kv::{SharedStore, StoreKind, Watch};
 use annulus_core::ring::health::merge_detector::MergeDetector;
 use annulus_core::ring::health::verdict::{HealthMonitor, RingVerdict};
@@ -58,8 +57,7 @@ pub(crate) struct RingShared {
     health_clock: Mutex<HealthClock>,
     pub(super) monitor: Mutex<HealthMonitor>,
     pub(super) merge_detector: Mutex<MergeDetector>,
-    /// The times at which heartbeats with future timestamps were first seen.
-    pub(crate) sightings: Mutex<Sightings>,
+    pub(super) sightings: Mutex<Sightings>,
     /// The id of this node's instance; `None` if the node only reads this ring.
     pub(crate) own: Option<String>,
     /// The configured interval between heartbeats.
@@ -107,6 +105,10 @@ impl RingShared {
         let empty = Desc::default();
         let snapshot = Snapshot::build_with(&empty, options, placement, env.now().unix);
         let heeds_deaths = source.is_gossip() && options.lookup_strategy == LookupStrategy::Annulus;
+        let sightings = match heeds_deaths {
+            true => Sightings::with_gossip_deaths(options.heartbeat_timeout),
+            false => Sightings::default(),
+        };
         let mut monitor = HealthMonitor::new(name.clone(), key.clone(), own.clone(), env.now());
         monitor.set_owns_partitions(owns_partitions);
         Arc::new(Self {
@@ -120,7 +122,7 @@ impl RingShared {
             health_clock: Mutex::new(health_clock),
             monitor: Mutex::new(monitor),
             merge_detector: Mutex::new(MergeDetector::new(removal_window)),
-            sightings: Mutex::new(if heeds_deaths { Sightings::with_gossip_deaths() } else { Sightings::default() }),
+            sightings: Mutex::new(sightings),
             own,
             heartbeat_period,
             routed: RouteCounts::default(),
@@ -137,16 +139,15 @@ impl RingShared {
     }
 
     /// Returns whether the store is unreachable or accepts no heartbeats.
-    pub(super) fn has_outage(&self, now: Now) -> bool {
-        let clock = self.health_clock();
-        clock.is_lost() || clock.writes_stalled(now)
+    pub(super) fn has_outage(&self) -> bool {
+        self.health_clock().stopped_for().is_some()
     }
 
     /// Returns the overall health assessment of the ring's current snapshot.
     pub(crate) fn verdict(&self) -> RingVerdict {
         let snapshot = self.snapshot.load_full();
         let now = self.env.now();
-        let outage = self.has_outage(now);
+        let outage = self.has_outage();
         self.monitor.lock().verdict(&snapshot, outage, now)
     }
 }

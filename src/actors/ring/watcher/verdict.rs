@@ -4,9 +4,8 @@
 use std::time::{Duration, Instant};
 
 use annulus_core::clock::Now;
+use annulus_core::ring::Snapshot;
 use annulus_core::ring::health::verdict::{RingFault, Suspect};
-use annulus_core::ring::{MemberVerdict, Snapshot};
-use annulus_core::wire::message::MemberState;
 use annulus_core::wording::list_names;
 
 use super::shared::RingShared;
@@ -15,9 +14,6 @@ use crate::actors::diagnostics::problems::Severity;
 
 /// Minimum time between checks. A check after a change visits every token, and changes can come in bursts.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How long before the death of a member its successor may have joined under another name.
-const MAX_DETECTION_TIME: Duration = Duration::from_secs(60);
 
 /// Maximum instances listed in the text of a suspected merge.
 const MAX_LISTED_INSTANCES: usize = 8;
@@ -35,8 +31,8 @@ impl VerdictReports {
             return;
         }
         self.checked = Some(now.mono);
-        let outage = ring.has_outage(now);
-        observe_members(ring, snapshot, now);
+        let outage = ring.has_outage();
+        ring.monitor.lock().set_failures(&ring.sightings.lock());
         ring.monitor.lock().set_suspect(suspect(ring));
         let faults = ring.monitor.lock().faults(snapshot, outage, now);
         for fault in RingFault::ALL {
@@ -74,24 +70,6 @@ fn suspect(ring: &RingShared) -> Suspect {
     } else {
         Suspect::Instances
     }
-}
-
-fn observe_members(ring: &RingShared, snapshot: &Snapshot, now: Now) {
-    let Some(members) = ring.members.as_ref().map(|members| members.load()) else { return };
-    let sightings = ring.sightings.lock().clone();
-    let member = |id: &str| match members.find(id).map(|member| member.state) {
-        Some(MemberState::Dead) if !sightings.is_successor(id) => members.verdict(id),
-        // Treat a member that left as live, because it has not failed. Its ring entry shows whether it still serves.
-        Some(_) => MemberVerdict::Live,
-        None => MemberVerdict::Unknown,
-    };
-    // An instance may have restarted without gossip, or as a new member whose name matches no instance.
-    let may_have_returned = |died: Instant| {
-        let live = members.list.iter().filter(|member| member.is_live());
-        let mut new = live.filter(|member| died.saturating_duration_since(member.since) < MAX_DETECTION_TIME);
-        !ring.source.is_gossip() || new.any(|member| snapshot.instance(member.name.as_str()).is_none())
-    };
-    ring.monitor.lock().observe_members(snapshot, member, may_have_returned, now);
 }
 
 /// Returns a notice if the ring still contains instances from a suspected merge with another cluster, although the

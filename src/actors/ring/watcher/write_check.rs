@@ -20,7 +20,7 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) async fn run_checks(ring: Arc<RingShared>) {
     let RingSource::Store(store) = &ring.source else { return };
     let interval = (ring.snapshot.load().options().heartbeat_timeout / CHECKS_PER_TIMEOUT).max(MIN_INTERVAL);
-    let is_overdue = || ring.health_clock().heartbeats_overdue(ring.env.now());
+    let is_overdue = || ring.health_clock().heartbeats_overdue();
     let mut refusal = None;
     loop {
         tokio::time::sleep(interval).await;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::deaths::Unreachable;
+use super::unreachable::Unreachable;
 use super::{
     RingFault, RingVerdict, Suspect, has_too_few_zones, majority, replicas, shards_lack_quorum, stopped_together,
 };
@@ -211,7 +211,7 @@ pub(super) fn problem(
             "Start more instances, or lower replication_factor. If the instances are running, check that they use the \
              ring key {key:?} (kv.prefix and rings[].key)"
         ),
-        (RingFault::Degraded, []) if suspect == Suspect::Inbound => {
+        (RingFault::Degraded, _) if suspect == Suspect::Inbound => {
             "Check the firewall, the advertised address and the encryption keys of each unreachable node".to_owned()
         }
         (RingFault::Degraded, []) => "Restart the dead instances. If they are running, check the network".to_owned(),

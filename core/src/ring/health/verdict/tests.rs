@@ -1,5 +1,8 @@
 use super::*;
-use crate::ring::{Desc, Instance, RingOptions, Sightings};
+use crate::ring::health::clock::HealthTime;
+use crate::ring::health::membership::MemberVerdict;
+use crate::ring::health::sightings::tests::Members;
+use crate::ring::{Desc, Instance, RingOptions};
 
 const START: i64 = 1_000_000;
 
@@ -11,12 +14,8 @@ struct Scenario {
     start: Now,
     elapsed: u64,
     outage: bool,
-    /// The gossip status of the instances that are not live members.
-    members: BTreeMap<&'static str, MemberVerdict>,
-    /// Whether lookups skip the instances that gossip has declared dead.
-    uses_gossip_deaths: bool,
-    /// Whether an instance may run without a member of its name.
-    may_have_returned: bool,
+    members: Members,
+    sightings: Sightings,
 }
 
 impl Scenario {
@@ -30,9 +29,8 @@ impl Scenario {
             start,
             elapsed: 0,
             outage: false,
-            members: BTreeMap::new(),
-            uses_gossip_deaths: false,
-            may_have_returned: false,
+            members: Members::default(),
+            sightings: Sightings::default(),
         }
     }
 
@@ -42,6 +40,11 @@ impl Scenario {
         self.instances[number - 1].timestamp = START - seconds;
     }
 
+    fn gossip(&mut self, name: &str, verdict: MemberVerdict) {
+        self.members.set(name, verdict, self.start + Duration::from_secs(self.elapsed));
+    }
+
+    /// Evaluates the ring. Changes of the members count only if `elapsed` has advanced since the last call.
     fn check(&mut self) -> (RingVerdict, Vec<(RingFault, String)>) {
         let now = self.start + Duration::from_secs(self.elapsed);
         let mut desc = Desc::default();
@@ -49,13 +52,10 @@ impl Scenario {
             let timestamp = if one.timestamp == 0 { now.unix_secs() } else { one.timestamp };
             desc.instances.insert(format!("n{}", index + 1).into(), Instance { timestamp, ..one.clone() });
         }
-        let member = |id: &str| self.members.get(id).copied().unwrap_or(MemberVerdict::Live);
-        let mut sightings =
-            if self.uses_gossip_deaths { Sightings::with_gossip_deaths() } else { Sightings::default() };
-        sightings.update(&desc, now, member);
+        self.sightings.update(&desc, HealthTime { now, at: now.unix, skipped_ms: 0 }, &self.members);
         let empty = Snapshot::build(&Desc::default(), &self.options, now.unix);
-        let snapshot = empty.with_times(&desc, now.unix, now.unix, &sightings);
-        self.monitor.observe_members(&snapshot, member, |_| self.may_have_returned, now);
+        let snapshot = empty.with_times(&desc, now.unix, now.unix, &self.sightings);
+        self.monitor.set_failures(&self.sightings);
         (self.monitor.verdict(&snapshot, self.outage, now), self.monitor.faults(&snapshot, self.outage, now))
     }
 
@@ -133,15 +133,17 @@ fn starting_ring_waits_for_one_heartbeat_timeout() {
 #[test]
 fn dead_majority_is_never_healthy_although_lookups_still_use_it() {
     let mut ring = Scenario::new(5, 3);
-    ring.uses_gossip_deaths = true;
+    ring.sightings = Sightings::with_gossip_deaths(ring.options.heartbeat_timeout);
     (3..=5).for_each(|number| ring.kill(number, 5));
-    ring.members.extend(["n3", "n4"].map(|id| (id, MemberVerdict::Gone)));
+    ring.gossip("n3", MemberVerdict::Failed);
+    ring.gossip("n4", MemberVerdict::Failed);
     assert_eq!(ring.check().1[0].0, RingFault::Failing);
-    ring.members.insert("n5", MemberVerdict::Gone);
+    ring.elapsed = 1;
+    ring.gossip("n5", MemberVerdict::Failed);
     let summary = "Gossip has declared n3, n4 and n5 dead, unless this node is cut off. Lookups still return those \
                    instances, so requests may fail.";
     ring.expect(Health::Degraded, &[RingFault::Degraded], summary);
-    ring.members.values_mut().for_each(|member| *member = MemberVerdict::Unknown);
+    ring.members.by_name.clear();
     ring.elapsed = 50;
     ring.expect(Health::Degraded, &[RingFault::Degraded], summary);
     ring.elapsed = 60;
@@ -152,21 +154,22 @@ fn dead_majority_is_never_healthy_although_lookups_still_use_it() {
 fn instance_that_only_sends_is_named_until_it_may_be_a_member_again() {
     for is_renamed in [false, true] {
         let mut ring = Scenario::new(5, 3);
-        ring.members.insert("n2", MemberVerdict::Gone);
+        ring.gossip("n2", MemberVerdict::Failed);
         assert_eq!(ring.check().1[0].0, RingFault::Degraded);
         let summary = "Gossip cannot reach n2, whose heartbeats still arrive. Lookups still return that instance, so \
                        requests may fail.";
-        for (elapsed, member) in [(5, MemberVerdict::Gone), (600, MemberVerdict::Unknown)] {
+        for elapsed in [5, 600] {
             ring.elapsed = elapsed;
-            ring.members.insert("n2", member);
             ring.expect(Health::Degraded, &[RingFault::Degraded], summary);
             assert_eq!(ring.check().0.unreachable, ["n2"]);
             assert!(ring.check().1[0].1.contains("firewall"));
+            ring.members.by_name.clear();
         }
+        ring.elapsed += 1;
         match is_renamed {
-            true => ring.may_have_returned = true,
+            true => ring.members.may_have_returned = true,
             false => {
-                ring.members.clear();
+                ring.gossip("n2", MemberVerdict::Alive);
                 ring.expect(Health::Degraded, &[RingFault::Degraded], summary);
                 ring.elapsed += 20;
             }
@@ -178,11 +181,11 @@ fn instance_that_only_sends_is_named_until_it_may_be_a_member_again() {
 #[test]
 fn restarted_instance_is_healthy_as_soon_as_its_member_returns() {
     let mut ring = Scenario::new(3, 3);
-    ring.members.insert("n3", MemberVerdict::Gone);
+    ring.gossip("n3", MemberVerdict::Failed);
     ring.check();
     ring.elapsed = 25;
     assert_eq!(ring.check().0.health, Health::Degraded);
-    ring.members.clear();
+    ring.gossip("n3", MemberVerdict::Alive);
     ring.elapsed = 26;
     assert_eq!(ring.check().0.health, Health::Healthy);
 }
@@ -190,12 +193,13 @@ fn restarted_instance_is_healthy_as_soon_as_its_member_returns() {
 #[test]
 fn graceful_stop_is_no_fault_for_one_heartbeat_timeout() {
     let mut ring = Scenario::new(3, 3);
-    ring.uses_gossip_deaths = true;
+    ring.sightings = Sightings::with_gossip_deaths(ring.options.heartbeat_timeout);
     ring.check();
     ring.kill(3, 2);
     ring.instances[2].state = InstanceState::Leaving;
-    ring.members.insert("n3", MemberVerdict::Gone);
-    ring.expect(Health::Degraded, &[], "n3 stopped 2 s ago. Writes work; one more failure stops 100 % of them.");
+    ring.elapsed = 1;
+    ring.gossip("n3", MemberVerdict::Left);
+    ring.expect(Health::Degraded, &[], "n3 stopped 3 s ago. Writes work; one more failure stops 100 % of them.");
     ring.elapsed = 60;
     let summary = "n3 stopped 62 s ago. Writes work; one more failure stops 100 % of them.";
     ring.expect(Health::Degraded, &[RingFault::Degraded], summary);
@@ -376,4 +380,19 @@ fn owners_of_partitions_need_neither_tokens_nor_a_zone_for_each_replica() {
         ring.kill(number, 0);
     }
     assert_eq!(ring.check().0.health, Health::Failing);
+}
+
+#[test]
+fn an_instance_that_only_sends_is_not_to_be_forgotten_while_lookups_skip_it() {
+    let mut ring = Scenario::new(5, 3);
+    ring.sightings = Sightings::with_gossip_deaths(ring.options.heartbeat_timeout);
+    let failed = MemberVerdict::Failed;
+    for (elapsed, verdict) in [(0, failed), (5, failed), (15, failed), (16, MemberVerdict::Alive), (22, failed)] {
+        ring.elapsed = elapsed;
+        ring.gossip("n2", verdict);
+        ring.check();
+    }
+    let (verdict, faults) = ring.check();
+    assert_eq!(verdict.dead_instances, 1);
+    assert!(faults[0].1.contains("firewall") && !faults[0].1.contains("forget"), "{faults:?}");
 }

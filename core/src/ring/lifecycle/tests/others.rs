@@ -1,4 +1,4 @@
-//! How an instance reacts to other instances that hold its tokens, use its id, or are dead.
+//! How an instance reacts to other instances that hold its tokens or use its id.
 
 use super::*;
 
@@ -21,14 +21,9 @@ fn rivals(world: &World) -> Vec<(String, bool)> {
 
 impl World {
     /// Another instance writes its entry.
-    fn beat(&mut self, id: &str, tokens: &[u32]) {
+    pub(super) fn beat(&mut self, id: &str, tokens: &[u32]) {
         let entry = entry(Active, self.now.unix_secs(), tokens);
         self.store.instances.insert(id.into(), entry);
-    }
-
-    /// Advances time while the local process is suspended.
-    fn freeze(&mut self, duration: Duration) {
-        self.now = self.now + duration;
     }
 }
 
@@ -266,97 +261,4 @@ fn duplicate_id_with_the_same_address_is_reported() {
         world.pass(SECOND * 6);
     }
     assert_eq!(rivals(&world).first(), Some(&("me:1".to_owned(), false)));
-}
-
-/// Builds an instance that auto-forgets after two minutes and has observed heartbeats from `others` for a while.
-fn forgetful(others: &[&str]) -> World {
-    let mut world = World::running(LifecycleConfig { auto_forget_unhealthy_periods: 2, ..config() });
-    live(&mut world, others, 30);
-    world
-}
-
-/// Sends heartbeats from `others` for `seconds` seconds.
-fn live(world: &mut World, others: &[&str], seconds: u32) {
-    for second in 0..seconds {
-        if second % 5 == 0 {
-            for id in others {
-                world.beat(id, &[]);
-            }
-        }
-        world.observe();
-        world.pass(SECOND);
-    }
-}
-
-fn forgotten(world: &World, ids: &[&str]) -> usize {
-    ids.iter().filter(|id| world.store.instances[**id].state == Left).count()
-}
-
-#[test]
-fn node_suspended_for_minutes_does_not_auto_forget_live_instances() {
-    let others = ["a", "b", "c", "d"];
-    let mut world = forgetful(&others);
-    // Gossip wrongly reports `a` as gone, and the node is suspended before that report is corrected.
-    world.give(Input::Members { gone: ["a".into()].into(), live: BTreeSet::new() });
-    world.freeze(SECOND * 600);
-    world.pass(SECOND);
-    world.observe();
-    assert_eq!(forgotten(&world, &others), 0, "no heartbeat is fresh");
-    // The delayed heartbeats then arrive one by one.
-    live(&mut world, &others[..3], 10);
-    assert_eq!(forgotten(&world, &others), 0, "most are fresh; the rest are in the grace period");
-    live(&mut world, &others, 300);
-    assert_eq!(forgotten(&world, &others), 0);
-}
-
-#[test]
-fn auto_forget_grants_a_grace_period_after_a_store_outage() {
-    let others = ["a", "b"];
-    let mut world = forgetful(&others);
-    world.down = true;
-    world.pass(SECOND * 300);
-    world.down = false;
-    live(&mut world, &others[..1], 20);
-    assert_eq!(forgotten(&world, &others), 0, "a majority is fresh, but b is in the grace period");
-    live(&mut world, &others[..1], 60);
-    assert_eq!(forgotten(&world, &others), 1);
-}
-
-#[test]
-fn auto_forget_without_a_majority_needs_gossip_confirmation_or_observed_silence() {
-    let (old, new) = (["a", "b", "c"], ["x", "y"]);
-    // Half of the ring is dead: three of six.
-    let mut world = forgetful(&[&old[..], &new[..]].concat());
-    live(&mut world, &new, 125);
-    assert_eq!(forgotten(&world, &old), 0);
-    world.give(Input::Members { gone: ["a".into()].into(), live: ["x".into(), "y".into()].into() });
-    live(&mut world, &new, 6);
-    // Once one dead instance is removed, the live ones are a majority, so the remaining dead ones are removed too.
-    assert_eq!(forgotten(&world, &old), 3);
-
-    let mut world = forgetful(&[&old[..], &new[..]].concat());
-    live(&mut world, &new, 125);
-    assert_eq!(forgotten(&world, &old), 0);
-    live(&mut world, &new, 15);
-    assert_eq!(forgotten(&world, &old), 3);
-
-    // An instance with an expired heartbeat rejoins as a member and resumes its heartbeats.
-    let mut world = forgetful(&["a"]);
-    world.give(Input::Members { gone: ["a".into()].into(), live: BTreeSet::new() });
-    world.give(Input::Members { gone: BTreeSet::new(), live: ["a".into()].into() });
-    world.pass(SECOND * 125);
-    assert_eq!(forgotten(&world, &["a"]), 0);
-}
-
-#[test]
-fn heartbeat_edit_reports_instances_withheld_from_auto_forget() {
-    let mut world = World::new(LifecycleConfig { auto_forget_unhealthy_periods: 2, ..config() }, Desc::default());
-    world.pass(SECOND);
-    world.store.instances.insert("a".into(), entry(Active, 500, &[]));
-    world.now = world.now + SECOND * 5;
-    world.core.handle(world.now, Input::Tick);
-    let Some(Output::Cas { edit, .. }) = world.core.poll_output() else { panic!("no heartbeat") };
-    let findings = edit.run(Some(&world.store), world.now).findings;
-    let held = DeferredRemovals { dead: vec!["a".into()], count: 1, fresh: 1, all: 2, waits: false };
-    assert_eq!((findings.forgotten, findings.held_back), (vec![], Some(held)));
 }

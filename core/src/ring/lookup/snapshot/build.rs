@@ -73,8 +73,8 @@ impl Snapshot {
         self.with_times(ring, health_at, health_at, &NO_SIGHTINGS)
     }
 
-    /// Like [`Snapshot::with_health`], for when `health_at` lags the wall `clock`, such as after a store outage. Future
-    /// timestamps are detected against `clock`, and count from when `sightings` first saw them.
+    /// Like [`Snapshot::with_health`], for when `health_at` lags the wall `clock`, as during a store outage. Future
+    /// timestamps are detected against `clock`, and `sightings` decides when each heartbeat counts as sent.
     #[must_use]
     pub fn with_times(&self, ring: &Desc, health_at: Duration, clock: Duration, sightings: &Sightings) -> Self {
         let times = Times { health: health_at, clock };
@@ -132,8 +132,9 @@ impl Snapshot {
         }
         let mut health = self.health.clone();
         let mut next = self.next_health_change;
+        let timeout = self.layout.options.heartbeat_timeout;
         for (id, timestamp) in beats {
-            let end = health::expiry_of(sightings.judged(id, *timestamp), self.layout.options.heartbeat_timeout);
+            let end = sightings.sent_at(id, *timestamp).map(|sent| health::expiry_of(sent, timeout));
             let end = end.filter(|end| times.health < *end);
             // Usually all instances were healthy and this one still is, so the lookup by id can be skipped.
             if end.is_none() || !health.are_all_fresh() {

@@ -100,7 +100,7 @@ impl Health {
                 let near = u64::try_from(*timestamp).map(Duration::from_secs).unwrap_or_default();
                 Some(near.saturating_sub(MAX_CLOCK_SKEW).saturating_sub(lag))
             } else {
-                let end = expiry_of(sightings.judged(&instance.id, *timestamp), timeout);
+                let end = sightings.sent_at(&instance.id, *timestamp).map(|sent| expiry_of(sent, timeout));
                 let end = end.filter(|end| times.health < *end);
                 health.set(number, instance, end.is_some());
                 end
@@ -187,11 +187,10 @@ impl Health {
     }
 }
 
-/// Returns when a heartbeat expires, or `None` for one before 1970, which is always expired.
-pub(super) fn expiry_of(heartbeat: i64, timeout: Duration) -> Option<Duration> {
-    let heartbeat = u64::try_from(heartbeat).ok().map(Duration::from_secs)?;
+/// Returns when a heartbeat expires that was sent at that time.
+pub(super) const fn expiry_of(sent: Duration, timeout: Duration) -> Duration {
     // A heartbeat exactly as old as the timeout is still recent.
-    Some(heartbeat.saturating_add(timeout).saturating_add(Duration::from_nanos(1)))
+    sent.saturating_add(timeout).saturating_add(Duration::from_nanos(1))
 }
 
 #[derive(Clone, Debug)]

@@ -1,0 +1,204 @@
+//! The instances that gossip has declared dead.
+//!
+//! A death lasts until gossip has the member alive again, even if gossip forgets the member meanwhile. A later heartbeat
+//! contradicts only that one death.
+//!
+//! An instance that returns at another address is a successor. Gossip describes the previous process until it accepts
+//! the new one, so that process's death does not apply to the instance.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::clock::Now;
+use crate::ring::desc::{Desc, Instance, InstanceState};
+use crate::ring::health::membership::{MemberStatus, MemberVerdict, Membership};
+
+/// How long after an instance changed its address a death in gossip may still be that of the previous process.
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How much later than a heartbeat's timestamp the announcement of the same process can arrive.
+const ANNOUNCEMENT_DELAY: Duration = Duration::from_secs(2);
+
+/// How long an instance must send heartbeats without a live member to count as only sending. After a restart, a
+/// heartbeat can arrive just before the member's announcement.
+const MIN_SENDING: Duration = Duration::from_secs(5);
+
+/// How long such an instance must then be a live member to count as reachable. A node that receives nothing still
+/// announces itself, and is alive until the probes have failed again.
+const PROBATION: Duration = Duration::from_secs(20);
+
+/// The instances whose members have failed, by id.
+pub(in crate::ring::health) type Failures = BTreeMap<Arc<str>, Failure>;
+
+/// The failure of an instance's member.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::ring::health) struct Failure {
+    /// A Unix time. A later heartbeat shows that the instance still runs.
+    pub(in crate::ring::health) timestamp: i64,
+    /// Whether the instance has kept sending heartbeats while gossip could not reach it.
+    pub(in crate::ring::health) only_sends: bool,
+}
+
+/// The death or the leave of an instance's member.
+#[derive(Clone, Copy, Debug)]
+struct Death {
+    /// The member as it was when it died. A member that has entered its state at another time has died again.
+    member: MemberStatus,
+    /// A Unix time. A later heartbeat shows that the instance still runs.
+    timestamp: i64,
+    /// When such a heartbeat was first seen.
+    sending_since: Option<Instant>,
+    /// When the member was last seen dead or missing.
+    last_absent: Instant,
+    is_predecessor: bool,
+}
+
+impl Death {
+    /// Records that the member is still dead or missing.
+    fn confirmed(self, entry: &Instance, now: Instant) -> Self {
+        let is_sending = self.timestamp < entry.timestamp && !self.is_predecessor;
+        Self { sending_since: self.sending_since.or(is_sending.then_some(now)), last_absent: now, ..self }
+    }
+
+    fn is_on_probation(&self, now: Instant) -> bool {
+        self.only_sends() && now.saturating_duration_since(self.last_absent) < PROBATION
+    }
+
+    fn only_sends(&self) -> bool {
+        self.sending_since.is_some_and(|since| self.last_absent.saturating_duration_since(since) >= MIN_SENDING)
+    }
+}
+
+/// The deaths of one ring's instances.
+#[derive(Clone, Debug)]
+pub(super) struct Deaths {
+    /// The heartbeat timeout, if lookups skip dead instances.
+    skip_within: Option<Duration>,
+    by_id: BTreeMap<Arc<str>, Death>,
+    /// When each instance changed its address, as long as its member may be the previous process.
+    moves: BTreeMap<Arc<str>, Instant>,
+    /// The instances that lookups skip, each with the latest timestamp that does not contradict its death.
+    skipped: BTreeMap<Arc<str>, i64>,
+}
+
+impl Deaths {
+    pub(super) const fn new(skip_within: Option<Duration>) -> Self {
+        Self { skip_within, by_id: BTreeMap::new(), moves: BTreeMap::new(), skipped: BTreeMap::new() }
+    }
+
+    /// Records that an instance, whose entry was `old`, has a new address.
+    pub(super) fn record_move(&mut self, id: &Arc<str>, old: &Instance, now: Now, members: &impl Membership) {
+        self.skipped.remove(id);
+        if let Some(death) = self.by_id.get_mut(id) {
+            death.is_predecessor = true;
+            return;
+        }
+        let has_stopped = old.state.is_left() || old.state == InstanceState::Leaving;
+        let silence = Duration::from_secs(u64::try_from(now.unix_secs().saturating_sub(old.timestamp)).unwrap_or(0));
+        let is_successor = |member: MemberStatus| {
+            let has_returned = now.mono.saturating_duration_since(member.since) + ANNOUNCEMENT_DELAY < silence;
+            member.verdict == MemberVerdict::Alive && (has_stopped || has_returned)
+        };
+        if members.member(id).is_some_and(|member| !is_successor(member)) {
+            self.moves.insert(id.clone(), now.mono);
+        }
+    }
+
+    /// Checks all instances against the members. Returns whether lookups must skip other instances than before. `age`
+    /// returns the age of an instance's heartbeat.
+    pub(super) fn check(
+        &mut self,
+        desc: &Desc,
+        age: impl Fn(&str, i64) -> Option<Duration>,
+        now: Now,
+        members: &impl Membership,
+    ) -> bool {
+        let death = |(id, entry): (&Arc<str>, &Instance)| Some((id.clone(), self.death(id, entry, now, members)?));
+        self.by_id = desc.live().filter_map(death).collect();
+        self.moves.retain(|id, moved| {
+            let is_unchanged = |member: MemberStatus| match member.verdict {
+                MemberVerdict::Alive => member.since <= *moved,
+                verdict => verdict == MemberVerdict::Suspected,
+            };
+            now.mono.saturating_duration_since(*moved) < PREDECESSOR_TIMEOUT
+                && members.member(id).is_some_and(is_unchanged)
+        });
+        let skipped = self.skip_within.map(|timeout| self.to_skip(desc, age, timeout, now.mono)).unwrap_or_default();
+        std::mem::replace(&mut self.skipped, skipped) != self.skipped
+    }
+
+    /// Returns the instance's death as of now, if it has one.
+    fn death(&self, id: &str, entry: &Instance, now: Now, members: &impl Membership) -> Option<Death> {
+        let known = self.by_id.get(id).copied();
+        let Some(member) = members.member(id) else {
+            let stands = |death: &Death| {
+                !death.is_predecessor
+                    && (entry.timestamp <= death.timestamp || !members.may_have_returned(death.member.since))
+            };
+            return Some(known.filter(stands)?.confirmed(entry, now.mono));
+        };
+        let on_probation = known.filter(|death| death.is_on_probation(now.mono) && !death.is_predecessor);
+        if member.verdict.is_live() {
+            return on_probation;
+        }
+        let is_replaced = member.verdict == MemberVerdict::Replaced;
+        let death = known.filter(|death| death.member.since == member.since).unwrap_or_else(|| Death {
+            member,
+            timestamp: now.unix_secs().max(entry.timestamp),
+            sending_since: on_probation.and_then(|death| death.sending_since),
+            last_absent: now.mono,
+            is_predecessor: self.moves.contains_key(id),
+        });
+        Some(Death { is_predecessor: death.is_predecessor || is_replaced, ..death }.confirmed(entry, now.mono))
+    }
+
+    /// Returns the instances that lookups skip. There are none if more have died within the last heartbeat timeout than
+    /// are alive, because this node is then probably cut off.
+    fn to_skip(
+        &self,
+        desc: &Desc,
+        age: impl Fn(&str, i64) -> Option<Duration>,
+        timeout: Duration,
+        now: Instant,
+    ) -> BTreeMap<Arc<str>, i64> {
+        let mut skipped = BTreeMap::new();
+        if self.by_id.is_empty() {
+            return skipped;
+        }
+        let mut recent_deaths = 0_usize;
+        let mut alive = 0_usize;
+        for (id, entry) in desc.live() {
+            let stands = |death: &&Death| {
+                death.last_absent == now && !death.is_predecessor && entry.timestamp <= death.timestamp
+            };
+            match self.by_id.get(id).filter(stands) {
+                Some(death) => {
+                    recent_deaths += usize::from(now.saturating_duration_since(death.member.since) <= timeout);
+                    skipped.insert(id.clone(), death.timestamp);
+                }
+                None => alive += usize::from(age(id, entry.timestamp).is_some_and(|age| age <= timeout)),
+            }
+        }
+        if recent_deaths > alive {
+            skipped.clear();
+        }
+        skipped
+    }
+
+    /// Returns whether lookups skip the instance in spite of this heartbeat.
+    pub(super) fn overrules(&self, id: &str, timestamp: i64) -> bool {
+        self.skipped.get(id).is_some_and(|death| timestamp <= *death)
+    }
+
+    /// Returns the instances whose own members have failed. A leave is no failure.
+    pub(super) fn failures(&self) -> Failures {
+        let has_failed = |death: &Death| death.member.verdict == MemberVerdict::Failed && !death.is_predecessor;
+        let failure = |death: &Death| Failure { timestamp: death.timestamp, only_sends: death.only_sends() };
+        self.by_id
+            .iter()
+            .filter(|(_, death)| has_failed(death))
+            .map(|(id, death)| (id.clone(), failure(death)))
+            .collect()
+    }
+}
