@@ -14,7 +14,9 @@
 //! * [`transport`]: packets, streams and TLS between members.
 //! * [`membership`]: the member list, seeds and joining, encryption keys and metadata.
 //! * [`gossip`]: the gossip store and its watches.
+//! * `disk`: the file that holds the gossip store's values, with the feature `durable`.
 //! * [`ring`]: the local view of each ring, and this node's instances and partitions.
+//! * [`sharding`]: the state machines of the shard tables, their store requests, and messages between shards.
 //! * [`migration`]: the multi store, its mirror, and the coordinator of guided migrations.
 //! * [`config_watcher`]: the runtime configuration.
 //! * [`diagnostics`]: events, problems, and the detectors that raise them.

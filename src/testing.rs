@@ -382,7 +382,11 @@ impl Cluster {
         number
     }
 
-    /// Starts a stopped node again with the same settings.
+    /// Starts a stopped node again.
+    ///
+    /// Each start builds a new configuration, and runs the functions of [`ClusterBuilder::configure`] and
+    /// [`ClusterBuilder::build_with`] again. To restart a node with other settings, as in a deploy, let those functions
+    /// read state that the test changes.
     ///
     /// # Panics
     /// Panics if the node is already running or fails to start.
