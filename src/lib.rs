@@ -286,6 +286,7 @@ pub mod embedding {}
 /// [limits-page]: crate#the-manual "docs/reference/limits.md"
 /// [migration-page]: crate#the-manual "docs/migration.md"
 /// [older-releases]: crate#the-manual "docs/reference/older-releases.md"
+/// [seeds]: crate#the-manual "docs/concepts.md"
 /// [the-removal-window]: crate#the-manual "docs/reference/limits.md"
 /// [wait-for-disks]: crate#the-manual "docs/durability.md"
 ///

@@ -12,6 +12,7 @@
 //! [outages-of-the-lease-store]: crate#the-manual "docs/reference/sharding.md"
 //! [partitions-without-leases]: crate#the-manual "docs/reference/sharding.md"
 //! [route-requests]: crate::embedding#route-requests
+//! [seeds]: crate#the-manual "docs/concepts.md"
 //! [time-limits-of-a-move]: crate#the-manual "docs/reference/sharding.md"
 //! [tutorial-page]: crate#the-manual "docs/tutorial.md"
 //! [warning-signs]: crate#the-manual "docs/reference/metrics.md"
