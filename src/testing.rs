@@ -92,6 +92,8 @@ pub const BEGIN: u64 = 1_800_000_000;
 /// The default number of seeds.
 const SEEDS: usize = 3;
 
+const GOSSIP_PORT: u16 = 7946;
+
 /// The timeout of [`Cluster::until`], in virtual time.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -119,6 +121,8 @@ struct Slot {
     running: Option<Running>,
     /// How far the node's clock is ahead, in milliseconds.
     skew: Arc<AtomicI64>,
+    /// How often the node has been given a new IP address.
+    relocations: u8,
 }
 
 type Configure = Box<dyn Fn(usize, &mut Config)>;
@@ -391,8 +395,9 @@ impl Cluster {
         let _inside = self.runtime.enter();
         let mut config = Config::default();
         config.node.id = format!("node-{number}");
-        config.node.address = address(number, 80).to_string();
-        config.memberlist.join_members = self.seeds(number).into_iter().map(|seed| gossip(seed).to_string()).collect();
+        config.node.address = address(number, self.slots[number].relocations, 80).to_string();
+        let seeds = self.gossip_of(&self.seeds(number));
+        config.memberlist.join_members = seeds.iter().map(SocketAddr::to_string).collect();
         config.rings = vec![RingConfig::named(RING)];
         // An invalid name is reported when the node starts.
         if let Some(Ok(name)) = self.setup.backends.first().map(|(name, _)| name.parse::<crate::config::StoreName>()) {
@@ -413,13 +418,13 @@ impl Cluster {
         let service = Process::start(self.local());
         let network = self.network.clone();
         let directory = self.directory.clone();
-        let host =
-            Host::new(number, config.node.address.clone(), gossip(number), network, directory, service.gate.clone());
+        let link = self.gossip(number);
+        let host = Host::new(number, config.node.address.clone(), link, network, directory, service.gate.clone());
         #[cfg(feature = "routing")]
         if !self.setup.services.is_empty() || !is_loopback(host.address()) {
             env.set_service_network(dial_from(host.clone()));
         }
-        let transport = Arc::new(self.network.endpoint(gossip(number)));
+        let transport = Arc::new(self.network.endpoint(link));
         let builder = Node::builder(config).env(env).transport(transport.clone());
         let backends = self.setup.backends.iter().cloned();
         let builder = backends.fold(builder, |builder, (name, backend)| builder.backend(name, backend));
@@ -431,6 +436,31 @@ impl Cluster {
         let start = |start: &Service| service.spawn(service.enter(|| start(node.clone(), host.clone())));
         let mains = self.setup.services.iter().map(start).collect();
         self.slots[number].running = Some(Running { node, transport, host, process, service, mains });
+    }
+
+    /// Gives a stopped node a new IP address for its next start, like a pod that is created again. This is for
+    /// Annulus's own tests, and may change.
+    ///
+    /// Partitions, delays and other faults of the network stay with the old address, and so does
+    /// [`gossip_address`](Self::gossip_address). Only nodes that start later have the new address as a default seed.
+    ///
+    /// # Panics
+    /// Panics if the node is running, or has had 255 new addresses.
+    #[doc(hidden)]
+    pub fn relocate(&mut self, number: usize) {
+        let slot = &mut self.slots[number];
+        assert!(slot.running.is_none(), "node {number} is running; stop it before it gets a new address");
+        slot.relocations = slot.relocations.checked_add(1).expect("a node has at most 255 new addresses");
+    }
+
+    /// Returns the current gossip address of a node, which need not have been added yet.
+    fn gossip(&self, number: usize) -> SocketAddr {
+        let relocations = self.slots.get(number).map_or(0, |slot| slot.relocations);
+        address(number, relocations, GOSSIP_PORT)
+    }
+
+    fn gossip_of(&self, numbers: &[usize]) -> Vec<SocketAddr> {
+        numbers.iter().map(|number| self.gossip(*number)).collect()
     }
 
     /// Returns the default seeds of a node that is about to start.
@@ -450,7 +480,7 @@ impl Cluster {
     /// The default seeds are nodes 0 to 2. While those are stopped, other nodes start with running nodes as seeds too.
     #[must_use]
     pub fn gossip_address(number: usize) -> SocketAddr {
-        gossip(number)
+        address(number, 0, GOSSIP_PORT)
     }
 
     /// Returns a node's access to the simulated network, for the calls of your service.
@@ -481,13 +511,13 @@ impl Cluster {
 
     /// Blocks traffic between two groups of nodes, in both directions. Existing network partitions stay in place.
     pub fn cut(&self, some: &[usize], others: &[usize]) {
-        self.network.partition(&gossip_of(some), &gossip_of(others));
+        self.network.partition(&self.gossip_of(some), &self.gossip_of(others));
     }
 
     /// Blocks traffic from one group of nodes to another until [`heal`](Self::heal). Gossip packets still travel the
     /// other way. Connections stall in both directions, as TCP does without acknowledgements.
     pub fn cut_one_way(&self, from: &[usize], to: &[usize]) {
-        self.network.cut_one_way(&gossip_of(from), &gossip_of(to));
+        self.network.cut_one_way(&self.gossip_of(from), &self.gossip_of(to));
     }
 
     /// Removes all network partitions.
@@ -498,13 +528,13 @@ impl Cluster {
     /// Delays gossip and service traffic between two groups of nodes by `one_way` in each direction. A delay of zero
     /// restores the links.
     pub fn delay(&self, some: &[usize], others: &[usize], one_way: Duration) {
-        self.network.set_delay(&gossip_of(some), &gossip_of(others), one_way);
+        self.network.set_delay(&self.gossip_of(some), &self.gossip_of(others), one_way);
     }
 
     /// Limits the total rate at which a node sends on its connections. 0 removes the limit. Gossip packets are not
     /// affected.
     pub fn limit_bandwidth(&self, number: usize, bytes_per_second: u64) {
-        self.network.limit_bandwidth(gossip(number), bytes_per_second);
+        self.network.limit_bandwidth(self.gossip(number), bytes_per_second);
     }
 
     /// Returns the bytes sent on all connections so far. This is for Annulus's own benchmarks, and may change.
@@ -521,7 +551,7 @@ impl Cluster {
 
     /// Sets whether all gossip packets to a node are dropped, as by a firewall that allows TCP but not UDP.
     pub fn block_packets(&self, number: usize, blocked: bool) {
-        self.network.block_packets(gossip(number), blocked);
+        self.network.block_packets(self.gossip(number), blocked);
     }
 
     /// Sets whether new connections to the message ports of a node's shard tables hang, as behind a firewall. The node
@@ -579,15 +609,7 @@ fn dial_from(host: Host) -> crate::env::service_network::Dial {
     })
 }
 
-fn address(number: usize, port: u16) -> SocketAddr {
-    let host = number as u32 + 1;
-    SocketAddr::from(([10, (host >> 16) as u8, (host >> 8) as u8, host as u8], port))
-}
-
-fn gossip(number: usize) -> SocketAddr {
-    address(number, 7946)
-}
-
-fn gossip_of(numbers: &[usize]) -> Vec<SocketAddr> {
-    numbers.iter().copied().map(gossip).collect()
+fn address(number: usize, relocations: u8, port: u16) -> SocketAddr {
+    let host = number + 1;
+    SocketAddr::from(([10, relocations, (host >> 8) as u8, host as u8], port))
 }
