@@ -16,7 +16,7 @@ use crate::world::World;
 #[derive(Default)]
 pub(crate) struct Outcome {
     pub(crate) passed: bool,
-    counts: BTreeMap<String, usize>,
+    pub(crate) counts: BTreeMap<String, usize>,
 }
 
 impl Outcome {
@@ -45,7 +45,7 @@ impl Outcome {
     }
 }
 
-fn is_only_seed() -> bool {
+pub(crate) fn is_only_seed() -> bool {
     replayed().is_some_and(|seeds| seeds.count() == 1)
 }
 
@@ -57,7 +57,8 @@ struct Total {
 }
 
 /// Runs the seeds in `ANNULUS_SEED`, or else those in `default`. Fails after the last one if any has failed.
-pub(crate) fn check(default: Range<u64>, run: fn(u64) -> Outcome) {
+/// Returns the sums of the counts.
+pub(crate) fn check(default: Range<u64>, run: fn(u64) -> Outcome) -> BTreeMap<String, usize> {
     let waiting = Mutex::new(replayed().unwrap_or(default));
     let failed = Mutex::new(Vec::new());
     let totals = Mutex::new(BTreeMap::<String, Total>::new());
@@ -81,9 +82,11 @@ pub(crate) fn check(default: Range<u64>, run: fn(u64) -> Outcome) {
         work();
     });
 
-    for (what, Total { count, seeds }) in totals.into_inner() {
+    let totals = totals.into_inner();
+    for (what, Total { count, seeds }) in &totals {
         println!("{count:>9} in {seeds:>4} seeds  {what}");
     }
     let failed = failed.into_inner();
     assert!(failed.is_empty(), "{} seeds failed; replay one with ANNULUS_SEED: {failed:?}", failed.len());
+    totals.into_iter().map(|(what, total)| (what, total.count)).collect()
 }

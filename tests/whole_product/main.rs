@@ -27,6 +27,7 @@ mod power_cut;
 mod real_servers;
 mod replay;
 mod restarts;
+mod ring;
 mod rollbacks;
 mod rooms;
 mod server;

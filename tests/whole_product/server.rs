@@ -1,6 +1,6 @@
 //! A store server in memory, with latency and faults.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +33,8 @@ pub(crate) struct Trouble {
     pub(crate) unreachable_from: Vec<usize>,
     /// Whether the requests of those nodes hang, instead of failing at once.
     pub(crate) hangs: bool,
+    /// The nodes whose next request fails at once.
+    pub(crate) next_request_fails: BTreeSet<usize>,
     /// The additional time that a listing takes. Every comparison of the stores begins with listings.
     pub(crate) listing_delay: Duration,
     /// The nodes that lose half of their replies.
@@ -69,6 +71,10 @@ impl Server {
     /// Replaces all data, which also ends the subscriptions.
     pub(crate) fn restore(&mut self, snapshot: Data) {
         self.data = snapshot;
+        self.end_subscriptions();
+    }
+
+    pub(crate) fn end_subscriptions(&mut self) {
         self.subscribers.clear();
     }
 
@@ -103,6 +109,9 @@ pub(crate) struct Link {
 impl Link {
     fn call<'a, T: Send + 'a>(&'a self, request: impl FnOnce(&mut Server) -> T + Send + 'a) -> BackendFuture<'a, T> {
         Box::pin(async move {
+            if self.server.lock().trouble.next_request_fails.remove(&self.node) {
+                return Err("the connection was reset".into());
+            }
             let (latency, is_reply_late, is_reply_lost) = {
                 let Server { rng, max_latency_ms, trouble, slow_links, .. } = &mut *self.server.lock();
                 let link_delay = slow_links.get(&self.node).copied().unwrap_or_default();

@@ -1,0 +1,353 @@
+//! The faults that a seed draws.
+//!
+//! A plan has several rounds. In each, a few episodes overlap, and a calm stretch usually follows. Then one instance
+//! crashes, which shows how fast the fleet detects the next fault. Half of all faults strike the same node.
+
+use std::collections::BTreeMap;
+
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::Seconds;
+use super::setup::{Setup, Store, ZONES};
+
+const ROUNDS: usize = 4;
+
+/// A change to the fleet. It is skipped if it does not apply, like the crash of a node that has stopped.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Action {
+    Crash(usize),
+    Leave(usize),
+    Start {
+        node: usize,
+        new_address: bool,
+    },
+    Pause(usize),
+    Resume(usize),
+    /// Separates these nodes from all others in gossip.
+    Cut(Vec<usize>),
+    Heal(Vec<usize>),
+    Outage {
+        nodes: Vec<usize>,
+        hangs: bool,
+    },
+    EndOutage(Vec<usize>),
+    /// Fails the node's next request to the central store.
+    FailRequest(usize),
+    EndWatches,
+    SetClock {
+        node: usize,
+        ahead: Seconds,
+    },
+    /// `actor` is an index into the node's actors, modulo their number.
+    KillActor {
+        node: usize,
+        actor: usize,
+        panics: bool,
+    },
+    /// Names a primary in the runtime file, which a node reads when it starts or reloads.
+    SetPrimary(Store),
+    Reload(usize),
+}
+
+impl Action {
+    /// The names of the faults that a batch of seeds must include.
+    pub(super) const NAMES: [&str; 12] = [
+        "crash",
+        "leave",
+        "return",
+        "return at a new address",
+        "pause",
+        "cut",
+        "outage",
+        "failed request",
+        "ended watches",
+        "clock step",
+        "killed actor",
+        "flip",
+    ];
+
+    /// Returns the name of the fault that this action begins.
+    pub(super) fn name(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Crash(_) => "crash",
+            Self::Leave(_) => "leave",
+            Self::Start { new_address: false, .. } => "return",
+            Self::Start { new_address: true, .. } => "return at a new address",
+            Self::Pause(_) => "pause",
+            Self::Cut(_) => "cut",
+            Self::Outage { .. } => "outage",
+            Self::FailRequest(_) => "failed request",
+            Self::EndWatches => "ended watches",
+            Self::SetClock { .. } => "clock step",
+            Self::KillActor { .. } => "killed actor",
+            Self::SetPrimary(_) => "flip",
+            Self::Resume(_) | Self::Heal(_) | Self::EndOutage(_) | Self::Reload(_) => return None,
+        })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    actions: BTreeMap<Seconds, Vec<Action>>,
+    pub(super) end: Seconds,
+}
+
+impl Plan {
+    pub(super) fn draw(setup: Setup) -> Self {
+        let mut rng = StdRng::seed_from_u64(!setup.seed);
+        let unlucky = rng.random_range(0..setup.instances);
+        let mut author = Author { setup, rng, unlucky, primary: setup.primary, plan: Self::default() };
+        author.plan.end = setup.timeout + 1;
+        (0..ROUNDS).for_each(|_| author.round());
+        author.plan
+    }
+
+    pub(super) fn at(&self, second: Seconds) -> &[Action] {
+        self.actions.get(&second).map_or(&[], Vec::as_slice)
+    }
+}
+
+/// Adds an episode that begins at the given time.
+type Episode = fn(&mut Author, Seconds);
+
+struct Author {
+    setup: Setup,
+    rng: StdRng,
+    unlucky: usize,
+    primary: Store,
+    plan: Plan,
+}
+
+impl Author {
+    fn round(&mut self) {
+        let Setup { period, timeout, .. } = self.setup;
+        let begin = self.plan.end;
+        let episodes = self.episodes();
+        for _ in 0..self.rng.random_range(1..=3) {
+            let episode = self.pick(&episodes);
+            let delay = self.rng.random_range(0..timeout);
+            episode(self, begin + delay);
+        }
+        self.plan.end += self.pick(&[period, timeout + period, 2 * (timeout + period), 3 * timeout + 2 * period]);
+
+        if self.rng.random_bool(0.7) {
+            let node = self.instance();
+            let action = if self.rng.random_bool(0.8) { Action::Crash(node) } else { Action::Leave(node) };
+            self.add(self.plan.end, action);
+            self.plan.end += self.pick(&[timeout, timeout + 2 * period, 3 * timeout + 2 * period]);
+        }
+
+        let returns = self.plan.end;
+        for node in 0..self.setup.nodes {
+            if self.rng.random_bool(0.85) {
+                self.start(returns, node);
+            }
+        }
+        self.plan.end += self.pick(&[period, timeout + period, timeout + 2 * period]);
+    }
+
+    fn episodes(&self) -> Vec<Episode> {
+        let mut episodes: Vec<Episode> = vec![
+            Self::crash,
+            Self::replace_pod,
+            Self::leave,
+            Self::pause,
+            Self::repeated_pauses,
+            Self::clock_step,
+            Self::zone_restart,
+            Self::killed_actors,
+        ];
+        if self.setup.uses(Store::Gossip) {
+            episodes.extend([Self::partition as Episode, Self::partition, Self::leave_behind_cut]);
+        }
+        if self.setup.uses(Store::Central) {
+            episodes.extend([Self::outage as Episode, Self::outage, Self::flaky_store]);
+        }
+        if self.setup.mirrors {
+            episodes.extend([Self::flip as Episode; 4]);
+        }
+        episodes
+    }
+
+    fn crash(&mut self, at: Seconds) {
+        let node = self.node();
+        self.add(at, Action::Crash(node));
+        self.maybe_return(at, node);
+    }
+
+    /// The node returns before gossip has given up its old address.
+    fn replace_pod(&mut self, at: Seconds) {
+        let node = self.node();
+        let delay = self.rng.random_range(1..10);
+        self.add(at, Action::Crash(node));
+        self.add(at + delay, Action::Start { node, new_address: true });
+    }
+
+    fn leave(&mut self, at: Seconds) {
+        let node = self.node();
+        self.add(at, Action::Leave(node));
+        self.maybe_return(at, node);
+    }
+
+    fn pause(&mut self, at: Seconds) {
+        let node = self.node();
+        let length = self.length();
+        self.add(at, Action::Pause(node));
+        self.add(at + length, Action::Resume(node));
+    }
+
+    /// An instance crashes while another node keeps stalling.
+    fn repeated_pauses(&mut self, at: Seconds) {
+        let node = self.node();
+        for time in self.recurring_times(at) {
+            let length = self.rng.random_range(2..8);
+            self.add(time, Action::Pause(node));
+            self.add(time + length, Action::Resume(node));
+        }
+        self.crash_soon(at);
+    }
+
+    fn clock_step(&mut self, at: Seconds) {
+        let timeout = self.setup.timeout;
+        let nodes = if self.rng.random_bool(0.2) { Vec::from_iter(0..self.setup.nodes) } else { vec![self.node()] };
+        let ahead = self.pick(&[3, timeout / 2, 2 * timeout, 600, 7200]) * self.pick(&[-1, 1]);
+        let length = self.length();
+        for node in nodes {
+            self.add(at, Action::SetClock { node, ahead });
+            self.add(at + length, Action::SetClock { node, ahead: 0 });
+        }
+    }
+
+    fn zone_restart(&mut self, at: Seconds) {
+        let zone = self.node() % ZONES;
+        let is_orderly = self.rng.random();
+        let length = self.length();
+        for node in (zone..self.setup.nodes).step_by(ZONES) {
+            self.add(at, if is_orderly { Action::Leave(node) } else { Action::Crash(node) });
+            self.start(at + length, node);
+        }
+    }
+
+    fn killed_actors(&mut self, at: Seconds) {
+        let node = self.node();
+        for _ in 0..4 {
+            let delay = self.rng.random_range(0..self.setup.timeout);
+            let actor = self.rng.random_range(0..1000);
+            let panics = self.rng.random_bool(0.2);
+            self.add(at + delay, Action::KillActor { node, actor, panics });
+        }
+    }
+
+    fn partition(&mut self, at: Seconds) {
+        let side = self.group();
+        let length = if self.rng.random() { 4 * self.setup.timeout } else { self.length() };
+        self.add(at, Action::Cut(side.clone()));
+        self.add(at + length, Action::Heal(side));
+    }
+
+    fn leave_behind_cut(&mut self, at: Seconds) {
+        let side = self.group();
+        let leaves = at + self.length();
+        let leavers = self.rng.random_range(1..=side.len());
+        let length = self.length();
+        self.add(at, Action::Cut(side.clone()));
+        side[..leavers].iter().for_each(|node| self.add(leaves, Action::Leave(*node)));
+        self.add(leaves + length, Action::Heal(side));
+    }
+
+    fn outage(&mut self, at: Seconds) {
+        let length = self.length();
+        let nodes = if self.rng.random() { Vec::from_iter(0..self.setup.nodes) } else { self.group() };
+        self.add_outage(at, length, nodes);
+    }
+
+    /// An instance crashes around an outage, after which the store keeps failing now and then.
+    fn flaky_store(&mut self, at: Seconds) {
+        let length = self.rng.random_range(self.setup.period..2 * self.setup.timeout);
+        self.add_outage(at, length, Vec::from_iter(0..self.setup.nodes));
+        for time in self.recurring_times(at + length) {
+            if self.rng.random_bool(0.3) {
+                self.add(time, Action::EndWatches);
+            }
+            (0..self.setup.nodes).for_each(|node| self.add(time, Action::FailRequest(node)));
+        }
+        self.crash_soon(at);
+    }
+
+    fn flip(&mut self, at: Seconds) {
+        self.primary = self.primary.other();
+        self.add(at, Action::SetPrimary(self.primary));
+        for node in 0..self.setup.nodes {
+            let delay = self.rng.random_range(0..10);
+            self.add(at + delay, Action::Reload(node));
+        }
+    }
+
+    fn add_outage(&mut self, at: Seconds, length: Seconds, nodes: Vec<usize>) {
+        let hangs = self.rng.random();
+        self.add(at, Action::Outage { nodes: nodes.clone(), hangs });
+        self.add(at + length, Action::EndOutage(nodes));
+    }
+
+    fn crash_soon(&mut self, at: Seconds) {
+        let node = self.rng.random_range(0..self.setup.instances);
+        let delay = self.rng.random_range(0..self.setup.timeout);
+        self.add(at + delay, Action::Crash(node));
+    }
+
+    /// Otherwise the node stays away until the end of the round, or longer.
+    fn maybe_return(&mut self, stopped: Seconds, node: usize) {
+        if self.rng.random_bool(0.7) {
+            let length = self.length();
+            self.start(stopped + length, node);
+        }
+    }
+
+    fn start(&mut self, at: Seconds, node: usize) {
+        let new_address = self.rng.random_bool(0.3);
+        self.add(at, Action::Start { node, new_address });
+    }
+
+    fn add(&mut self, at: Seconds, action: Action) {
+        self.plan.actions.entry(at).or_default().push(action);
+        self.plan.end = self.plan.end.max(at);
+    }
+
+    /// Returns times that are less than a heartbeat timeout apart, and span three.
+    fn recurring_times(&mut self, first: Seconds) -> Vec<Seconds> {
+        let timeout = self.setup.timeout;
+        let interval = self.rng.random_range(timeout * 3 / 5..timeout);
+        Vec::from_iter((first..first + 3 * timeout).step_by(interval as usize))
+    }
+
+    /// Returns the length of a fault, between a second and three heartbeat timeouts.
+    fn length(&mut self) -> Seconds {
+        let Setup { period, timeout, .. } = self.setup;
+        let longest = self.pick(&[period, timeout, 2 * timeout, 3 * timeout]);
+        self.rng.random_range(longest / 3..=longest)
+    }
+
+    fn node(&mut self) -> usize {
+        if self.rng.random() { self.unlucky } else { self.rng.random_range(0..self.setup.nodes) }
+    }
+
+    fn instance(&mut self) -> usize {
+        self.node() % self.setup.instances
+    }
+
+    /// Returns at most half of the nodes.
+    fn group(&mut self) -> Vec<usize> {
+        let first = self.node();
+        let mut nodes = Vec::from_iter((0..self.setup.nodes).filter(|node| *node != first));
+        nodes.shuffle(&mut self.rng);
+        nodes.insert(0, first);
+        nodes.truncate(self.rng.random_range(1..=self.setup.nodes / 2));
+        nodes
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        *choices.choose(&mut self.rng).unwrap()
+    }
+}
