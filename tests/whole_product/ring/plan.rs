@@ -1,7 +1,8 @@
 //! The faults that a seed draws.
 //!
-//! A plan has several rounds. In each, a few episodes overlap, and a calm stretch usually follows. Then one instance
-//! crashes, which shows how fast the fleet detects the next fault. Half of all faults strike the same node.
+//! A plan has several rounds. In each, a few episodes overlap, and a calm stretch usually follows. Then comes a single
+//! crash, leave or split, which the fleet must handle as if it were its first fault. Half of all faults strike the same
+//! node.
 
 use std::collections::BTreeMap;
 
@@ -132,12 +133,7 @@ impl Author {
         }
         self.plan.end += self.pick(&[period, timeout + period, 2 * (timeout + period), 3 * timeout + 2 * period]);
 
-        if self.rng.random_bool(0.7) {
-            let node = self.instance();
-            let action = if self.rng.random_bool(0.8) { Action::Crash(node) } else { Action::Leave(node) };
-            self.add(self.plan.end, action);
-            self.plan.end += self.pick(&[timeout, timeout + 2 * period, 3 * timeout + 2 * period]);
-        }
+        self.single_fault();
 
         let returns = self.plan.end;
         for node in 0..self.setup.nodes {
@@ -146,6 +142,20 @@ impl Author {
             }
         }
         self.plan.end += self.pick(&[period, timeout + period, timeout + 2 * period]);
+    }
+
+    fn single_fault(&mut self) {
+        let Setup { period, timeout, .. } = self.setup;
+        let at = self.plan.end;
+        let node = self.instance();
+        let may_split = self.setup.uses(Store::Gossip) && self.setup.auto_forget.is_some();
+        match self.rng.random_range(0..10) {
+            0..3 if may_split => self.add_cut(at, 4 * timeout),
+            0..7 => self.add(at, Action::Crash(node)),
+            7 => self.add(at, Action::Leave(node)),
+            _ => return,
+        }
+        self.plan.end += self.pick(&[timeout, timeout + 2 * period, 3 * timeout + 2 * period]);
     }
 
     fn episodes(&self) -> Vec<Episode> {
@@ -163,7 +173,7 @@ impl Author {
             episodes.extend([Self::partition as Episode, Self::partition, Self::leave_behind_cut]);
         }
         if self.setup.uses(Store::Central) {
-            episodes.extend([Self::outage as Episode, Self::outage, Self::flaky_store]);
+            episodes.extend([Self::outage as Episode, Self::flaky_store, Self::flaky_store]);
         }
         if self.setup.mirrors {
             episodes.extend([Self::flip as Episode; 4]);
@@ -198,15 +208,18 @@ impl Author {
         self.add(at + length, Action::Resume(node));
     }
 
-    /// An instance crashes while another node keeps stalling.
+    /// An instance crashes while another node keeps stalling after a longer pause.
     fn repeated_pauses(&mut self, at: Seconds) {
         let node = self.node();
-        for time in self.recurring_times(at) {
+        let resumed = at + self.length();
+        self.add(at, Action::Pause(node));
+        self.add(resumed, Action::Resume(node));
+        for time in self.recurring_times(resumed) {
             let length = self.rng.random_range(2..8);
             self.add(time, Action::Pause(node));
             self.add(time + length, Action::Resume(node));
         }
-        self.crash_soon(at);
+        self.crash_around(resumed);
     }
 
     fn clock_step(&mut self, at: Seconds) {
@@ -217,6 +230,9 @@ impl Author {
         for node in nodes {
             self.add(at, Action::SetClock { node, ahead });
             self.add(at + length, Action::SetClock { node, ahead: 0 });
+        }
+        if self.rng.random() {
+            self.crash_around(at + length);
         }
     }
 
@@ -241,10 +257,8 @@ impl Author {
     }
 
     fn partition(&mut self, at: Seconds) {
-        let side = self.group();
-        let length = if self.rng.random() { 4 * self.setup.timeout } else { self.length() };
-        self.add(at, Action::Cut(side.clone()));
-        self.add(at + length, Action::Heal(side));
+        let length = self.length();
+        self.add_cut(at, length);
     }
 
     fn leave_behind_cut(&mut self, at: Seconds) {
@@ -265,7 +279,7 @@ impl Author {
 
     /// An instance crashes around an outage, after which the store keeps failing now and then.
     fn flaky_store(&mut self, at: Seconds) {
-        let length = self.rng.random_range(self.setup.period..2 * self.setup.timeout);
+        let length = self.rng.random_range(self.setup.period..3 * self.setup.timeout);
         self.add_outage(at, length, Vec::from_iter(0..self.setup.nodes));
         for time in self.recurring_times(at + length) {
             if self.rng.random_bool(0.3) {
@@ -273,7 +287,7 @@ impl Author {
             }
             (0..self.setup.nodes).for_each(|node| self.add(time, Action::FailRequest(node)));
         }
-        self.crash_soon(at);
+        self.crash_around(at + length);
     }
 
     fn flip(&mut self, at: Seconds) {
@@ -285,16 +299,23 @@ impl Author {
         }
     }
 
+    fn add_cut(&mut self, at: Seconds, length: Seconds) {
+        let side = self.group();
+        self.add(at, Action::Cut(side.clone()));
+        self.add(at + length, Action::Heal(side));
+    }
+
     fn add_outage(&mut self, at: Seconds, length: Seconds, nodes: Vec<usize>) {
         let hangs = self.rng.random();
         self.add(at, Action::Outage { nodes: nodes.clone(), hangs });
         self.add(at + length, Action::EndOutage(nodes));
     }
 
-    fn crash_soon(&mut self, at: Seconds) {
-        let node = self.rng.random_range(0..self.setup.instances);
-        let delay = self.rng.random_range(0..self.setup.timeout);
-        self.add(at + delay, Action::Crash(node));
+    /// Crashes an instance shortly before or after the end of another fault.
+    fn crash_around(&mut self, at: Seconds) {
+        let node = self.instance();
+        let offset = self.rng.random_range(-self.setup.timeout / 2..self.setup.timeout);
+        self.add(at + offset, Action::Crash(node));
     }
 
     /// Otherwise the node stays away until the end of the round, or longer.
@@ -316,10 +337,10 @@ impl Author {
     }
 
     /// Returns times that are less than a heartbeat timeout apart, and span three.
-    fn recurring_times(&mut self, first: Seconds) -> Vec<Seconds> {
+    fn recurring_times(&mut self, after: Seconds) -> Vec<Seconds> {
         let timeout = self.setup.timeout;
         let interval = self.rng.random_range(timeout * 3 / 5..timeout);
-        Vec::from_iter((first..first + 3 * timeout).step_by(interval as usize))
+        Vec::from_iter((after + interval..after + 3 * timeout).step_by(interval as usize))
     }
 
     /// Returns the length of a fault, between a second and three heartbeat timeouts.

@@ -1,9 +1,9 @@
 //! What a node shows through its public interface.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use annulus::ring::{RingInstance, Snapshot};
+use annulus::swim::Member;
 use annulus::testing::RING;
 use annulus::{Node, NotReady, Operation, Problem};
 
@@ -46,9 +46,8 @@ impl<'a> View<'a> {
         self.node.problems()
     }
 
-    /// Returns the address under which this node knows a member, alive or not.
-    pub(super) fn member_address(&self, member: usize) -> Option<SocketAddr> {
-        let name = id(member);
-        self.node.members().list.iter().find(|member| member.name.as_str() == name)?.socket_addr()
+    pub(super) fn member(&self, number: usize) -> Option<Arc<Member>> {
+        let name = id(number);
+        self.node.members().list.iter().find(|member| member.name.as_str() == name).cloned()
     }
 }

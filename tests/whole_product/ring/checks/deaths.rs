@@ -119,7 +119,8 @@ fn check_verdict(moment: &Moment<'_>, findings: &mut Findings) {
         let observer = view.number;
         findings.check(BY_GOSSIP, !view.uses(dead, Operation::Read), || {
             let details = format!("node-{observer} uses node-{dead}, which crashed at {} s", last.at);
-            Violation::new(circumstances(truth, Pair { observer, dead }), details)
+            let is_live = view.member(dead).is_some_and(|member| member.is_live());
+            Violation::new(if is_live { "the verdict is late" } else { "the verdict is ignored" }, details)
         });
     }
 }

@@ -2,7 +2,7 @@
 //! two heartbeat timeouts apart are always forgotten.
 //!
 //! **A split** is one cut in a fleet whose members and links have not changed for a heartbeat timeout. It lasts until
-//! the links change again, a node flips, or a node starts on the smaller side, which cannot know the earlier fleet.
+//! the links change again, or a node on the smaller side flips or starts, and so reads another ring.
 //!
 //! **A death** is apart from others if no member or link changed within two timeouts before it, none was lost within
 //! two timeouts after it, and an instance that saw it still runs. Any death must be forgotten while most of the ring
@@ -46,8 +46,8 @@ impl Forgetting {
         for event in moment.new_events {
             match &event.change {
                 Change::Applied(Action::Cut(side)) => self.split = split_of(truth, side, event.at),
-                Change::Applied(Action::Heal(_)) | Change::Flipped(_) => self.split = None,
-                Change::Applied(Action::Start { node, .. }) => {
+                Change::Applied(Action::Heal(_)) => self.split = None,
+                Change::Applied(Action::Start { node, .. }) | Change::Flipped(node) => {
                     self.split.take_if(|split| truth.are_linked(*node, split.smaller));
                 }
                 _ => {}

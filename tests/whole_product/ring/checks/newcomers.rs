@@ -68,7 +68,7 @@ fn is_newcomer(moment: &Moment<'_>, view: &View<'_>) -> bool {
 
 fn is_refused(moment: &Moment<'_>, view: &View<'_>) -> bool {
     let address = moment.process(view).gossip_address;
-    let listed = moment.views.iter().filter_map(|peer| peer.member_address(view.number));
+    let listed = moment.views.iter().filter_map(|peer| peer.member(view.number)?.socket_addr());
     let refusals = listed.filter(|listed| Some(*listed) != address).count();
     2 * refusals > moment.views.len() - 1
 }
