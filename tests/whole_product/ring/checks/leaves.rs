@@ -7,7 +7,8 @@
 //! After a clean leave and two heartbeat timeouts of calm, the instance must be gone from every ring, or LEAVING if it
 //! does not unregister. With gossip, that needs a peer of that time which still runs.
 //!
-//! A leave that begins after such a calm, and meets no fault, must be clean.
+//! A leave that begins after such a calm, and meets no fault, must be clean. With gossip, that needs half of the other
+//! nodes to stay, because a node cannot tell their deaths from a cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,7 +100,9 @@ impl Leaves {
         }
 
         let is_leave = |change: &Change| matches!(change, Change::Left { .. } | Change::Applied(Action::Leave(_)));
-        if leave.began_in_calm && truth.since(leave.begun).all(|event| is_leave(&event.change)) {
+        let staying = truth.running().filter(|other| truth.stays(*other)).count();
+        let has_fleet = !truth.setup.uses(Store::Gossip) || 2 * staying >= truth.setup.nodes - 1;
+        if leave.began_in_calm && has_fleet && truth.since(leave.begun).all(|event| is_leave(&event.change)) {
             findings.check(CALM_IS_CLEAN, is_clean, || Violation::new("unfinished", describe()));
         }
     }
