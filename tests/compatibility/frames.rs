@@ -20,7 +20,7 @@ use annulus_core::sharding::frame::{
 use annulus_core::sharding::transfer::{Manifest, Position, Query};
 use annulus_core::swim::{Durable, Mirroring, RemovalWindow, Trailer};
 use annulus_core::wire::compact::{Beat, Compact, CompactMessage, Outbound, Symbol};
-use annulus_testkit::checks::releases::{Facts, assert_compatible, recording, released};
+use annulus_testkit::checks::releases::{Facts, assert_samples_unchanged, recording, released};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -80,7 +80,7 @@ fn released_frames_of_actor_messages_keep_their_bytes() {
         assert_eq!(Frame::decode(&bytes, MAX_MESSAGE), Ok(Some((frame, bytes.len()))));
         facts.insert(format!("{name} {}", hex::encode(bytes)));
     }
-    assert_compatible("actor-frames", &facts);
+    assert_samples_unchanged("actor-frames", &facts);
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn released_compact_messages_keep_their_bytes() {
         facts.insert(format!("{name} {}", hex::encode(&bytes)));
         assert_eq!(Compact::decode(bytes), Ok(message));
     }
-    assert_compatible("compact-gossip", &facts);
+    assert_samples_unchanged("compact-gossip", &facts);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn released_metadata_keeps_its_bytes() {
         facts.insert(format!("{name} {}", hex::encode(&bytes)));
         assert_eq!(Trailer::of(&bytes), Some(trailer));
     }
-    assert_compatible("metadata", &facts);
+    assert_samples_unchanged("metadata", &facts);
 }
 
 /// Checks that each release's encoding of `sample` decodes to it. Unlike a frame, a payload may gain fields.

@@ -1,20 +1,26 @@
-//! Compares today's interfaces with the baselines of released commits in `tests/releases/`.
+//! Compares today's code with the baselines of released commits in `tests/releases/`.
 //!
-//! A baseline is a sorted list of *facts*, one per line, that a program may rely on. Every fact must stay true, and new
-//! facts are allowed. A line `SUBJECT requires X` is an obligation of the program instead, such as a mandatory flag or
-//! a variant that a `match` must name. An obligation may disappear, but a released subject may not gain one.
+//! Each release has a folder with its stored data and wire fixtures. All releases share one list for each kind of
+//! interface.
+
+mod interface;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-/// The lines of a baseline for one kind of interface. Each line is a fact that a program may rely on.
+use self::interface::Interface;
+
+/// The lines that describe one kind of interface. Each line is a fact that a program may rely on.
 pub type Facts = BTreeSet<String>;
-
-const REQUIRES: &str = " requires ";
 
 fn folder() -> PathBuf {
     crate::root().join("tests/releases")
+}
+
+/// Returns the commit whose baseline is being recorded.
+fn release_to_record() -> Option<String> {
+    std::env::var("ANNULUS_RECORD_RELEASE").ok()
 }
 
 /// Returns `tests/releases/COMMIT/path` for each release that has it.
@@ -31,69 +37,60 @@ pub fn released(path: &str) -> Vec<PathBuf> {
 
 /// Returns where to write `path` if `ANNULUS_RECORD_RELEASE` names a commit whose baseline is being recorded.
 pub fn recording(path: &str) -> Option<PathBuf> {
-    let path = folder().join(std::env::var_os("ANNULUS_RECORD_RELEASE")?).join(path);
+    let path = folder().join(release_to_record()?).join(path);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     Some(path)
 }
 
-fn read(path: &Path) -> Facts {
-    fs::read_to_string(path).unwrap().lines().map(str::to_owned).collect()
+fn list_path(kind: &str) -> PathBuf {
+    folder().join(format!("interfaces/{kind}.txt"))
 }
 
-/// Returns the facts in `KIND.txt` of all releases, as one set. The set is empty if no release has that file yet.
+fn read_list(kind: &str) -> Interface {
+    let path = list_path(kind);
+    let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    Interface::parse(&text)
+}
+
+/// Returns the facts in `interfaces/KIND.txt`.
 pub fn promised(kind: &str) -> Facts {
-    let files = fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path().join(format!("{kind}.txt")));
-    files.filter(|file| file.exists()).flat_map(|file| read(&file)).collect()
+    read_list(kind).facts()
 }
 
-/// Returns the differences that can break a program written against `baseline`.
-pub fn breaks(baseline: &Facts, current: &Facts) -> Vec<String> {
-    let lost = baseline.difference(current).filter(|fact| !fact.contains(REQUIRES));
-    let is_released = |fact: &&String| fact.split_once(REQUIRES).is_some_and(|(subject, _)| baseline.contains(subject));
-    let imposed = current.difference(baseline).filter(is_released);
-    lost.map(|fact| format!("removed or changed: {fact}")).chain(imposed.map(|fact| format!("new: {fact}"))).collect()
-}
-
-/// Checks `current` against `KIND.txt` of every release, after recording it if that was requested.
+/// Checks `current` against `interfaces/KIND.txt`. While a release is recorded, also merges it into that list.
 ///
 /// # Panics
-/// When a released interface is broken.
+/// When a released interface is broken, or the list is missing or empty.
 pub fn assert_compatible(kind: &str, current: &Facts) {
-    let file = format!("{kind}.txt");
-    if let Some(path) = recording(&file) {
-        fs::write(path, current.iter().map(|fact| format!("{fact}\n")).collect::<String>()).unwrap();
+    let path = list_path(kind);
+    let mut interface = read_list(kind);
+    let breaks = interface.breaks(current);
+    assert!(
+        breaks.is_empty(),
+        "this change breaks programs that rely on {}. Add and deprecate instead; see docs/upgrades.md.\n{}",
+        path.display(),
+        breaks.join("\n")
+    );
+    if let Some(release) = release_to_record() {
+        interface.merge(&release, current);
+        fs::write(&path, interface.to_string()).unwrap();
     }
-    for path in released(&file) {
-        let baseline = read(&path);
-        assert!(!baseline.is_empty(), "{} is empty", path.display());
-        let breaks = breaks(&baseline, current);
-        assert!(
-            breaks.is_empty(),
-            "this change breaks programs written against {}. Add and deprecate instead; see docs/upgrades.md.\n{}",
-            path.display(),
-            breaks.join("\n")
-        );
-    }
+    assert!(!interface.facts().is_empty(), "{} is empty", path.display());
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn breaks_between(baseline: &[&str], current: &[&str]) -> Vec<String> {
-        let facts = |lines: &[&str]| lines.iter().map(|line| (*line).to_owned()).collect();
-        breaks(&facts(baseline), &facts(current))
+/// Checks that `current` has every line of each release's `KIND.txt`, after recording it if that was requested.
+///
+/// # Panics
+/// When a released sample is missing or has other bytes.
+pub fn assert_samples_unchanged(kind: &str, current: &BTreeSet<String>) {
+    let file = format!("{kind}.txt");
+    if let Some(path) = recording(&file) {
+        fs::write(path, current.iter().map(|sample| format!("{sample}\n")).collect::<String>()).unwrap();
     }
-
-    #[test]
-    fn facts_may_be_added_but_not_removed() {
-        assert!(breaks_between(&["a"], &["a", "b"]).is_empty());
-        assert_eq!(breaks_between(&["a", "b"], &["a"]), ["removed or changed: b"]);
-    }
-
-    #[test]
-    fn obligations_may_be_removed_but_only_new_subjects_may_gain_them() {
-        assert!(breaks_between(&["a", "a requires x"], &["a", "b", "b requires y"]).is_empty());
-        assert_eq!(breaks_between(&["a"], &["a", "a requires x"]), ["new: a requires x"]);
+    for path in released(&file) {
+        let samples = fs::read_to_string(&path).unwrap();
+        assert!(!samples.is_empty(), "{} is empty", path.display());
+        let changed: Vec<&str> = samples.lines().filter(|sample| !current.contains(*sample)).collect();
+        assert!(changed.is_empty(), "samples of {} were removed or changed:\n{}", path.display(), changed.join("\n"));
     }
 }
