@@ -25,21 +25,21 @@ struct Server {
 }
 
 impl Server {
-    async fn start(prefixes: &[&str]) -> Option<Self> {
+    fn start(prefixes: &[&str]) -> Option<Self> {
         let consul = Consul::start_acl(MANAGEMENT)?;
-        let policy = manage(&consul, "policy", json!({ "Name": "node" })).await["ID"].as_str().unwrap().to_owned();
-        manage(&consul, "token", json!({ "SecretID": TOKEN, "Policies": [{ "ID": policy }] })).await;
+        let policy = manage(&consul, "policy", &json!({ "Name": "node" }))["ID"].as_str().unwrap().to_owned();
+        manage(&consul, "token", &json!({ "SecretID": TOKEN, "Policies": [{ "ID": policy }] }));
         let server = Self { consul, policy };
-        server.permit(prefixes).await;
+        server.permit(prefixes);
         Some(server)
     }
 
     /// Replaces the token's rules.
-    async fn permit(&self, prefixes: &[&str]) {
+    fn permit(&self, prefixes: &[&str]) {
         let rules: Vec<_> =
             prefixes.iter().map(|name| format!(r#"key_prefix "{name}" {{ policy = "write" }}"#)).collect();
         let policy = json!({ "Name": "node", "Rules": rules.join("\n") });
-        manage(&self.consul, &format!("policy/{}", self.policy), policy).await;
+        manage(&self.consul, &format!("policy/{}", self.policy), &policy);
     }
 
     fn open(&self, token: &str, codecs: Arc<Codecs>) -> SharedStore {
@@ -61,14 +61,9 @@ impl Server {
     }
 }
 
-async fn manage(consul: &Consul, path: &str, body: serde_json::Value) -> serde_json::Value {
-    let mut response = String::new();
-    // A new leader does not know its tokens yet.
-    until("Consul accepts the ACL request", async || {
-        response = consul.request("PUT", &format!("/v1/acl/{path}?token={MANAGEMENT}"), body.to_string().as_bytes());
-        response.starts_with("HTTP/1.0 200")
-    })
-    .await;
+fn manage(consul: &Consul, path: &str, body: &serde_json::Value) -> serde_json::Value {
+    let response = consul.request("PUT", &format!("/v1/acl/{path}?token={MANAGEMENT}"), body.to_string().as_bytes());
+    assert!(response.starts_with("HTTP/1.0 200"), "{response}");
     serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
 }
 
@@ -91,7 +86,7 @@ fn access_gate(node: &Node) -> Option<Gate> {
 
 #[tokio::test]
 async fn reads_and_listings_of_hidden_keys_are_refused() {
-    let Some(server) = Server::start(&["open/"]).await else { return };
+    let Some(server) = Server::start(&["open/"]) else { return };
     for key in ["open/a", "hidden/a"] {
         set(&server.open(MANAGEMENT, codecs()), key, "a", "x").await.unwrap();
     }
@@ -121,7 +116,7 @@ async fn an_empty_listing_that_a_newer_consul_marks_as_filtered_is_refused() {
 
 #[tokio::test]
 async fn a_watch_keeps_a_hidden_key_and_still_reports_real_deletions() {
-    let Some(server) = Server::start(&["notes/"]).await else { return };
+    let Some(server) = Server::start(&["notes/"]) else { return };
     let store = server.open(TOKEN, codecs());
     for key in ["notes/hidden", "notes/open"] {
         set(&store, key, "a", "x").await.unwrap();
@@ -129,21 +124,21 @@ async fn a_watch_keeps_a_hidden_key_and_still_reports_real_deletions() {
     let mut watch = store.watch_prefix("notes/");
     next_where(&mut watch, |change| &*change.key == "notes/open").await;
 
-    server.permit(&["notes/open"]).await;
+    server.permit(&["notes/open"]);
     store.delete("notes/open").await.unwrap();
     let hidden = next(&mut watch).await;
     assert!(&*hidden.key == "notes/hidden" && !hidden.fresh && notes(&hidden).get("a") == Some("x"), "{hidden:?}");
     let deleted = next(&mut watch).await;
     assert!(&*deleted.key == "notes/open" && deleted.fresh && deleted.entry.is_none(), "{deleted:?}");
 
-    server.permit(&["notes/"]).await;
+    server.permit(&["notes/"]);
     let visible = next(&mut watch).await;
     assert!(visible.key == hidden.key && visible.fresh && visible.entry.is_some(), "{visible:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fleet_with_only_rings_flips_with_a_warning() {
-    let Some(server) = Server::start(&["collectors/"]).await else { return };
+    let Some(server) = Server::start(&["collectors/"]) else { return };
     let runtime = RuntimeFile::new(MIRROR);
     let mut fleet = server.fleet(&runtime);
     let node = fleet.add(1).await;
@@ -163,7 +158,7 @@ async fn a_fleet_with_only_rings_flips_with_a_warning() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flip_waits_until_hidden_values_are_visible_and_copied() {
-    let Some(server) = Server::start(&["collectors/", "annulus/kv/"]).await else { return };
+    let Some(server) = Server::start(&["collectors/", "annulus/kv/"]) else { return };
     let runtime = RuntimeFile::new(MIRROR);
     let fleet = start_with_hidden_value(&server, &runtime).await;
     let node = fleet.nodes[0].clone();
@@ -179,7 +174,7 @@ async fn a_flip_waits_until_hidden_values_are_visible_and_copied() {
     assert!(!node.preflight().unwrap().safe);
     assert_eq!(node.primary_store(), StoreKind::Consul);
 
-    server.permit(&[""]).await;
+    server.permit(&[""]);
     node.parity().await.unwrap().unwrap();
     fleet.primary(StoreKind::Memberlist).await;
     assert!(node.store().get("suite/key").await.unwrap().is_some());
@@ -189,13 +184,13 @@ async fn a_flip_waits_until_hidden_values_are_visible_and_copied() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_waits_for_hidden_values() {
-    let Some(server) = Server::start(&["collectors/"]).await else { return };
+    let Some(server) = Server::start(&["collectors/"]) else { return };
     let runtime = RuntimeFile::new(FLIPPED);
     let fleet = start_with_hidden_value(&server, &runtime).await;
     let store = fleet.nodes[0].store();
     store.get("suite/key").await.unwrap_err();
 
-    server.permit(&["collectors/", "suite/"]).await;
+    server.permit(&["collectors/", "suite/"]);
     until("the value is restored", async || matches!(store.get("suite/key").await, Ok(Some(_)))).await;
     fleet.stop().await;
 }

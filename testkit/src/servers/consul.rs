@@ -12,6 +12,9 @@ use crate::{PortLease, skip_or_fail};
 /// How long a server may take to start and elect itself. It needs a fraction of a second on an idle machine.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
+/// The accessor id of the token for requests that have none. A new leader creates it after the management token.
+const ANONYMOUS_TOKEN: &str = "00000000-0000-0000-0000-000000000002";
+
 /// A running Consul (`consul agent -dev`). It keeps its data in memory, so a restart loses everything.
 pub struct Consul {
     program: PathBuf,
@@ -55,14 +58,29 @@ impl Consul {
         Self::start_with(&[format!("limits {{ kv_max_value_size = {bytes} }}")])
     }
 
-    /// Starts a server with ACLs that deny anonymous requests, and with this management token.
+    /// Starts a server with ACLs that deny anonymous requests, and with this management token. Waits until the
+    /// server knows its tokens.
     ///
     /// # Panics
     /// As [`Consul::start`].
     pub fn start_acl(management: &str) -> Option<Self> {
         // `master` is the setting's older name, which all versions accept.
         let tokens = format!("tokens {{\n master = \"{management}\"\n }}");
-        Self::start_with(&[format!("acl {{\n enabled = true\n default_policy = \"deny\"\n {tokens}\n}}")])
+        let consul =
+            Self::start_with(&[format!("acl {{\n enabled = true\n default_policy = \"deny\"\n {tokens}\n}}")])?;
+        consul.wait_for_tokens(management);
+        Some(consul)
+    }
+
+    /// A server reports itself as the leader before it has created its tokens, and responds with "ACL not found" until
+    /// then.
+    fn wait_for_tokens(&self, management: &str) {
+        let path = format!("/v1/acl/token/{ANONYMOUS_TOKEN}?token={management}");
+        let end = Instant::now() + START_DEADLINE;
+        while !self.http_get(&path).is_ok_and(|answer| answer.starts_with("HTTP/1.0 200")) {
+            assert!(Instant::now() < end, "consul created no tokens in time: {}", self.log());
+            std::thread::sleep(Duration::from_millis(10));
+        }
     }
 
     /// Starts a server that also listens on this Unix socket.

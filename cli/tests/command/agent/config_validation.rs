@@ -326,19 +326,12 @@ async fn documented_acl_policy_is_sufficient_and_the_token_file_is_reloaded() {
     let client = annulus_testkit::http_client().build().unwrap();
     let manage = async |path: &str, body: Value| {
         let url = format!("{}/v1/acl/{path}", consul.url());
-        let end = Instant::now() + DEADLINE;
-        loop {
-            let request = client.put(&url).header("x-consul-token", management).body(body.to_string());
-            let answer = request.send().await.unwrap();
-            let status = answer.status();
-            let text = answer.text().await.unwrap();
-            if status.is_success() {
-                return serde_json::from_str::<Value>(&text).unwrap_or_default();
-            }
-            // Retry, because a newly elected Consul leader does not know its ACL tokens yet.
-            assert!(Instant::now() < end, "{status}: {text}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let request = client.put(&url).header("x-consul-token", management).body(body.to_string());
+        let answer = request.send().await.unwrap();
+        let status = answer.status();
+        let text = answer.text().await.unwrap();
+        assert!(status.is_success(), "{status}: {text}");
+        serde_json::from_str::<Value>(&text).unwrap_or_default()
     };
     // Use the exact policy from the documentation.
     let page = include_str!("../../../../docs/stores.md");
