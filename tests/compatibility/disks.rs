@@ -40,7 +40,7 @@ impl Fleet {
 
     #[track_caller]
     fn assert_current_values(&self, number: usize) {
-        assert_eq!(self.cluster.run(self.cluster.node(number).store().list("map/")).unwrap(), ["map/a"]);
+        assert_eq!(self.keys(number), ["map/a"]);
         assert_eq!(self.read::<LwwMap<u32>>(number, "map/").iter().collect::<Vec<_>>(), [("kept", &7)]);
         assert_eq!(self.read::<LwwMap<Value>>(number, JSON_PREFIX).get("document"), Some(&document()));
         assert_eq!(self.read::<LwwSet>(number, "set/").iter().collect::<Vec<_>>(), ["kept"]);
@@ -124,7 +124,10 @@ fn released_disks_keep_their_values_tombstones_and_marks() {
         // Only the marks on the other disks show that the cluster has all changes of this one.
         fleet.start_with(2, &fixture.join(SET_ASIDE));
         fleet.assert_current_values(2);
-        assert_eq!(fleet.disk_findings(2), ["disk_replaced"]);
+        // Since format 7, the roster counts the disk that replaced this one, and not the name of node 2.
+        let counts_disks = fixture.with_file_name("rosters").exists();
+        let expected: &[&str] = if counts_disks { &["disk_replaced", "disk_unchecked"] } else { &["disk_replaced"] };
+        assert_eq!(fleet.disk_findings(2), expected);
     }
 }
 

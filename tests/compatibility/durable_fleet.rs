@@ -117,17 +117,39 @@ impl Fleet {
     where
         T: Mergeable + Default + Serialize + DeserializeOwned,
     {
+        self.update_on(0, prefix, key, change);
+    }
+
+    pub(super) fn update_on<T>(&self, number: usize, prefix: &str, key: &str, change: impl Fn(&mut T) + Sync)
+    where
+        T: Mergeable + Default + Serialize + DeserializeOwned,
+    {
         let change = |value: &mut T| {
             change(value);
             Ok::<_, Infallible>(())
         };
-        self.cluster.run(self.cluster.node(0).kv::<T>(prefix).update(key, change)).unwrap();
+        self.cluster.run(self.cluster.node(number).kv::<T>(prefix).update(key, change)).unwrap();
     }
 
     /// Adds an entry to `map/KEY` through node 0.
     pub(super) fn insert(&self, key: &str, entry: &str) {
-        let now = self.cluster.node(0).now();
-        self.update("map/", key, |map: &mut LwwMap<u32>| map.insert(now, entry, 7));
+        self.insert_on(0, key, entry);
+    }
+
+    pub(super) fn insert_on(&self, number: usize, key: &str, entry: &str) {
+        let now = self.cluster.node(number).now();
+        self.update_on(number, "map/", key, |map: &mut LwwMap<u32>| map.insert(now, entry, 7));
+    }
+
+    /// Returns a node's keys under `map/`.
+    pub(super) fn keys(&self, number: usize) -> Vec<String> {
+        self.cluster.run(self.cluster.node(number).store().list("map/")).unwrap()
+    }
+
+    /// Returns the names of a node's entries in `map/KEY`.
+    pub(super) fn entries(&self, number: usize, key: &str) -> Vec<String> {
+        let map = self.cluster.run(self.cluster.node(number).kv::<LwwMap<u32>>("map/").get(key)).unwrap();
+        map.unwrap_or_default().iter().map(|(name, _)| name.to_owned()).collect()
     }
 
     /// Writes `map/a` and `map/b`, and lets every node save them.

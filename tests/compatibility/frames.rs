@@ -17,7 +17,7 @@ use annulus_core::kv::{Codecs, LwwMap, Value};
 use annulus_core::sharding::frame::{
     Frame, MAX_MESSAGE, MessageErrorKind, Request, RequestId, Verb, from_payload, to_payload,
 };
-use annulus_core::sharding::transfer::{Manifest, Position, Query};
+use annulus_core::sharding::transfer::{Manifest, Position, Query, Receipt};
 use annulus_core::swim::{Durable, Mirroring, RemovalWindow, Trailer};
 use annulus_core::wire::compact::{Beat, Compact, CompactMessage, Outbound, Symbol};
 use annulus_testkit::checks::releases::{Facts, assert_samples_unchanged, recording, released};
@@ -169,6 +169,7 @@ fn released_requests_for_shard_states_are_decoded_whole() {
     assert_payload_decodes("query", &query);
     assert_payload_decodes("manifest", &manifest);
     assert_payload_decodes("position", &Position { id: ID, offset: 65_536 });
+    assert_payload_decodes("receipt", &Receipt { id: ID, tag: 30_000, borrower: ID.swap_bytes() });
 }
 
 /// Returns a time between two milliseconds, so that pairs need their fields for exact times.
@@ -177,13 +178,17 @@ pub(super) fn at(second: u64) -> Now {
 }
 
 pub(super) fn empty_store(node: &str) -> GossipStore {
+    store_with(GossipConfig { node: Some(node.into()), ..GossipConfig::default() })
+}
+
+pub(super) fn store_with(config: GossipConfig) -> GossipStore {
     let codecs = Arc::new(Codecs::default());
     codecs.register("map/", Arc::new(LwwMap::<u32>::codec()));
-    GossipStore::new(GossipConfig { node: Some(node.into()), ..GossipConfig::default() }, codecs)
+    GossipStore::new(config, codecs)
 }
 
 /// Returns the store's response to a checksum that differs from its own.
-fn sketch(store: &mut GossipStore) -> String {
+pub(super) fn sketch(store: &mut GossipStore) -> String {
     let compare = Compact { from: "node-2".into(), body: CompactMessage::Compare { sum: 0, stale: Vec::new() } };
     hex::encode(respond(store, compare.encode()))
 }

@@ -2,7 +2,7 @@
 //!
 //! `tests/releases/COMMIT/transfers.json` holds the requests and responses of two durable members, of which the second
 //! catches up, writes a key and leaves. A later release may add fields, so the bytes are decoded rather than compared.
-//! Since format 6, the first member also has a doubt.
+//! Since format 6, the first member also has a doubt. Since format 7, the members agree on a roster in rounds.
 
 use std::fs;
 use std::path::Path;
@@ -27,6 +27,12 @@ const TICK: Duration = Duration::from_millis(100);
 struct Exchange {
     request: String,
     response: String,
+}
+
+impl Exchange {
+    fn of(request: &Envelope<Request>, response: &Envelope<Response>) -> Self {
+        Self { request: hex::encode(request.encode()), response: hex::encode(response.encode()) }
+    }
 }
 
 struct Member {
@@ -67,7 +73,7 @@ impl Member {
     fn respond(&mut self, now: Now, request: &Envelope<Request>, log: &mut Vec<Exchange>) -> Envelope<Response> {
         self.merge(now, request.pairs.clone());
         let response = self.transfers.respond(now, &mut self.store, &request.header);
-        log.push(Exchange { request: hex::encode(request.encode()), response: hex::encode(response.encode()) });
+        log.push(Exchange::of(request, &response));
         response
     }
 
@@ -94,6 +100,15 @@ impl Member {
 
 fn start() -> Now {
     Now { unix: Duration::from_secs(1_700_000_000), ..Now::read() }
+}
+
+/// Returns the flags with which a hand-over has a peer write its disk. Only the actor sets that of the response.
+fn forced_save() -> Exchange {
+    let mut request = Envelope { header: Request::default(), pairs: Bytes::new() };
+    request.header.must_save = true;
+    let mut response = Envelope { header: Response::default(), pairs: Bytes::new() };
+    response.header.is_saved = true;
+    Exchange::of(&request, &response)
 }
 
 fn record(file: &Path) {
@@ -126,6 +141,7 @@ fn record(file: &Path) {
 
     let coverage = Coverage::new(&Codecs::default(), "map/").request(&first.peer);
     first.respond(now, &coverage.message.unwrap(), &mut log);
+    log.push(forced_save());
     fs::write(file, format!("{:#}\n", serde_json::json!(log))).unwrap();
 }
 

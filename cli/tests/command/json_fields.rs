@@ -238,6 +238,7 @@ async fn raw_values_and_backups(client: &mut Client) {
         client.call(call, "", Some(backup.as_str().into())).await;
     }
     client.read(&["GET /api/v1/export?saved=true", "annulus kv delete --recurse annulus/kv/ --dry-run"]).await;
+    client.once(&["GET /api/v1/kv?application=true", "DELETE /api/v1/kv/collectors/ring?application=true"]).await;
 }
 
 /// Makes a value differ between the stores, so that the parity report lists it.

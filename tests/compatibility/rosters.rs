@@ -1,0 +1,87 @@
+//! Checks that a disk keeps its place in the roster, and remembers that it was handed over.
+//!
+//! Each folder in `tests/releases/COMMIT/rosters` holds the disks of one fleet, by the number of their node.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use annulus_testkit::checks::releases::{recording, released};
+use reqwest::Method;
+
+use super::durable_fleet::{Fleet, MINUTE, VALUES, WINDOW, pack};
+
+/// More than the number of disks whose changes the members remember.
+const VISITORS: usize = 260;
+
+fn disk(fixture: &Path, number: usize) -> PathBuf {
+    fixture.join(format!("{number}.redb.gz"))
+}
+
+fn save(fleet: &Fleet, nodes: usize, fixture: &Path) {
+    fleet.save_time(fixture);
+    for number in 0..nodes {
+        pack(&fleet.data_dir(number).join(VALUES), &disk(fixture, number));
+    }
+}
+
+/// Records two nodes that have started under new names, so that only the first ids of their disks match the roster.
+fn record_renamed(fixture: &Path) {
+    let mut fleet = Fleet::for_recording(2).filled();
+    fleet.kill(&[0, 1]);
+    fleet.configure.set(|config| config.node.id.insert_str(0, "renamed-"));
+    fleet.start(&[0, 1]);
+    fleet.kill(&[0, 1]);
+    save(&fleet, 2, fixture);
+}
+
+#[test]
+fn released_disks_count_in_their_roster_under_any_name() {
+    if let Some(fixture) = recording("rosters/renamed") {
+        record_renamed(&fixture);
+    }
+    for fixture in released("rosters/renamed") {
+        let mut fleet = Fleet::after(&fixture, 2);
+        fleet.start_with(0, &disk(&fixture, 0));
+        fleet.cluster.advance(2 * MINUTE);
+        let problem = fleet.problem("export_blocked").expect("one of two disks is no majority");
+        assert!(problem.contains("node-1"), "{problem}");
+
+        fleet.start_with(1, &disk(&fixture, 1));
+        assert_eq!(fleet.problem("export_blocked"), None);
+        assert!(fleet.request(Method::GET, "/api/v1/export", "").contains("map/b"));
+    }
+}
+
+/// Records two nodes that have forgotten both the delete of `map/b` and the disk of node 2, which left before it.
+fn record_handed_over(fixture: &Path) {
+    let mut fleet = Fleet::for_recording(3).filled();
+    assert!(fleet.cluster.leave(2).is_empty());
+    fleet.cluster.run(fleet.cluster.node(0).store().delete("map/b")).unwrap();
+
+    let visitor = fleet.cluster.add();
+    for _ in 0..VISITORS {
+        fleet.insert_on(visitor, "a", "kept");
+        fleet.cluster.leave(visitor);
+        fs::remove_dir_all(fleet.data_dir(visitor)).unwrap();
+        fleet.cluster.restart(visitor);
+    }
+    fleet.cluster.leave(visitor);
+    fleet.cluster.advance(2 * WINDOW);
+    fleet.kill(&[0, 1]);
+    save(&fleet, 3, fixture);
+}
+
+#[test]
+fn released_disks_that_were_handed_over_revive_nothing() {
+    if let Some(fixture) = recording("rosters/handed-over") {
+        record_handed_over(&fixture);
+    }
+    for fixture in released("rosters/handed-over") {
+        let mut fleet = Fleet::after(&fixture, 3);
+        for number in 0..3 {
+            fleet.start_with(number, &disk(&fixture, number));
+        }
+        assert_eq!(fleet.keys(2), ["map/a"]);
+        assert_eq!(fleet.problem("disk_outdated"), None);
+    }
+}
