@@ -82,7 +82,9 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: ANNULUS__NODE__ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['annulus/zone']" } }
-            # The address at which other instances reach your server. For IPv6, use "[$(POD_IP)]:9095".
+            # The address at which other instances reach your server. If pods have IPv6 addresses, use
+            # "[$(POD_IP)]:9095", and in ../base/annulus.yaml set `memberlist.bind_addr` to "::" and `http.listen` to
+            # "[::]:8080".
             - name: ANNULUS__NODE__ADDRESS
               value: $(POD_IP):9095
             - name: ANNULUS__MEMBERLIST__ADVERTISE_ADDR

@@ -1,6 +1,7 @@
 //! Determines the addresses that this node advertises for gossip and for its ring instance.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
@@ -70,11 +71,38 @@ pub(in crate::actors) fn advertised(config: &Config, bound: SocketAddr) -> Resul
     if !bound.ip().is_unspecified() {
         return Ok(SocketAddr::new(bound.ip(), port));
     }
-    let ip = own_ip(bound.is_ipv6()).map_err(|why| {
-        let reason = format!("is unspecified, and {why}; set memberlist.advertise_addr");
-        StartError::config("memberlist.bind_addr", reason)
-    })?;
+    let ip = detect_gossip_ip(bound.is_ipv6(), &memberlist.bind_addresses(), own_ip)
+        .map_err(|reason| StartError::config("memberlist.bind_addr", reason))?;
     Ok(SocketAddr::new(ip, port))
+}
+
+/// Returns the address to advertise if the first of the addresses in `bound` is unspecified. `v6` is its IP version. A
+/// machine without an address of that version uses the other one, if the node listens there.
+fn detect_gossip_ip(
+    v6: bool,
+    bound: &[IpAddr],
+    own_ip: impl Fn(bool) -> Result<IpAddr, Undetected>,
+) -> Result<IpAddr, String> {
+    let why = match own_ip(v6) {
+        Ok(ip) => return Ok(ip),
+        Err(why) => why,
+    };
+    let other = own_ip(!v6);
+    if why.has_candidates() || other.as_ref().is_err_and(|other| !other.has_candidates()) {
+        return Err(format!("is unspecified, and {why}; set memberlist.advertise_addr"));
+    }
+    match bound.iter().find(|ip| ip.is_ipv6() != v6) {
+        Some(ip) if ip.is_unspecified() => {
+            other.map_err(|why| format!("is unspecified, and {why}; set memberlist.advertise_addr"))
+        }
+        Some(ip) => Ok(*ip),
+        None => Err(format!(
+            "listens only on {}, but other hosts can reach this machine only over {}; set it to \"{}\"",
+            ip_version(v6),
+            ip_version(!v6),
+            if v6 { "0.0.0.0" } else { "::" }
+        )),
+    }
 }
 
 /// Returns the full address of this node's instance if `node.address` has only a port. `gossip` is the advertised
@@ -89,15 +117,48 @@ pub(super) fn instance_address(config: &Config, gossip: Option<SocketAddr>) -> R
             .map_err(|reason| StartError::config("node.instance_interface_names", reason))?,
         Some(gossip) if gossip.is_ipv6() || !v6 => gossip.ip(),
         _ => own_ip(v6).map_err(|why| {
-            StartError::config("node.address", format!("has no host, and {why}; set it to host:port"))
+            let or_switch = match own_ip(!v6) {
+                Ok(ip) => format!(", or set node.instance_enable_ipv6 to {} to use {ip}", !v6),
+                Err(_) => String::new(),
+            };
+            StartError::config("node.address", format!("has no host, and {why}; set it to host:port{or_switch}"))
         })?,
     };
     Ok(Some(SocketAddr::new(ip, port).to_string()))
 }
 
+/// The error for a machine that has no default route of an IP version, and not exactly one address to use.
+#[derive(Debug, PartialEq, Eq)]
+struct Undetected {
+    v6: bool,
+    candidates: Vec<IpAddr>,
+}
+
+impl Undetected {
+    fn has_candidates(&self) -> bool {
+        !self.candidates.is_empty()
+    }
+}
+
+impl fmt::Display for Undetected {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let version = ip_version(self.v6);
+        write!(f, "this machine's {version} address cannot be detected: it has no default route for {version}, and ")?;
+        if !self.has_candidates() {
+            return write!(f, "its interfaces have no {version} address that other hosts could reach");
+        }
+        let several: Vec<String> = self.candidates.iter().map(IpAddr::to_string).collect();
+        write!(f, "its interfaces have several candidates ({})", several.join(", "))
+    }
+}
+
+const fn ip_version(v6: bool) -> &'static str {
+    if v6 { "IPv6" } else { "IPv4" }
+}
+
 /// Returns the source address of the default route, or else this machine's only reachable address.
-fn own_ip(v6: bool) -> Result<IpAddr, String> {
-    outgoing_address(v6).map_or_else(|| only_address(&interface_addresses(v6)), Ok)
+fn own_ip(v6: bool) -> Result<IpAddr, Undetected> {
+    outgoing_address(v6).map_or_else(|| only_address(v6, &interface_addresses(v6)), Ok)
 }
 
 /// Returns the address of the interface that the default route uses. Connecting a UDP socket sends nothing.
@@ -110,19 +171,14 @@ fn outgoing_address(v6: bool) -> Option<IpAddr> {
 
 /// Picks an address when there is no default route. Prefers private addresses to public ones, and fails unless there is
 /// exactly one candidate. A host on an internal network has just one, and so needs no configuration.
-fn only_address(all: &BTreeSet<IpAddr>) -> Result<IpAddr, String> {
+fn only_address(v6: bool, all: &BTreeSet<IpAddr>) -> Result<IpAddr, Undetected> {
     let private: Vec<IpAddr> = all.iter().copied().filter(|ip| is_private(*ip)).collect();
     let public = || all.iter().copied().filter(|ip| is_reachable(*ip) && !is_private(*ip)).collect();
     let candidates: Vec<IpAddr> = if private.is_empty() { public() } else { private };
-    let why = match candidates.as_slice() {
-        [only] => return Ok(*only),
-        [] => "its interfaces have no address that other hosts could reach".to_owned(),
-        several => {
-            let several: Vec<String> = several.iter().map(IpAddr::to_string).collect();
-            format!("its interfaces have several candidates ({})", several.join(", "))
-        }
-    };
-    Err(format!("this machine's address cannot be detected: the machine has no default route, and {why}"))
+    match candidates.as_slice() {
+        [only] => Ok(*only),
+        _ => Err(Undetected { v6, candidates }),
+    }
 }
 
 /// Returns whether the address is of a kind that other hosts could reach.
@@ -247,8 +303,28 @@ Local:
     }
 
     #[test]
+    fn an_ipv6_only_machine_advertises_its_address_if_it_listens_there_and_otherwise_names_the_remedy() {
+        let detect = |bound: &[&str], addresses: &[&str]| {
+            let bound: Vec<IpAddr> = bound.iter().map(|ip| ip.parse().unwrap()).collect();
+            let own_ip = |v6| only_address(v6, &ips(addresses).into_iter().filter(|ip| ip.is_ipv6() == v6).collect());
+            detect_gossip_ip(bound[0].is_ipv6(), &bound, own_ip).map_or_else(|reason| reason, |ip| ip.to_string())
+        };
+        for addresses in [&["127.0.0.1", "fd00::2"][..], &["fd00::2", "fd00::3"]] {
+            let reason = detect(&["0.0.0.0"], addresses);
+            assert!(reason.ends_with(r#"only over IPv6; set it to "::""#), "{reason}");
+        }
+        assert!(detect(&["::"], &["10.0.0.1"]).ends_with(r#"only over IPv4; set it to "0.0.0.0""#));
+        assert_eq!(detect(&["0.0.0.0", "::"], &["fd00::2"]), "fd00::2");
+        assert_eq!(detect(&["0.0.0.0", "fd00::3"], &["fd00::2", "fd00::3"]), "fd00::3");
+        assert_eq!(detect(&["0.0.0.0", "::"], &["10.0.0.1", "fd00::2"]), "10.0.0.1");
+        for addresses in [&["10.0.0.1", "10.0.0.2", "fd00::2"][..], &["127.0.0.1"]] {
+            assert!(detect(&["0.0.0.0"], addresses).ends_with("set memberlist.advertise_addr"));
+        }
+    }
+
+    #[test]
     fn sole_private_address_is_chosen_and_multiple_candidates_are_listed_in_the_error() {
-        let only = |list: &[&str]| only_address(&ips(list));
+        let only = |list: &[&str]| only_address(false, &ips(list)).map_err(|why| why.to_string());
         assert_eq!(only(&["127.0.0.1", "172.30.0.2"]), Ok("172.30.0.2".parse().unwrap()));
         assert_eq!(only(&["10.0.0.1", "203.0.113.9"]), Ok("10.0.0.1".parse().unwrap()), "as memberlist does");
         assert_eq!(only(&["::1", "fe80::1", "fd00::2"]), Ok("fd00::2".parse().unwrap()));
@@ -256,6 +332,6 @@ Local:
         let several = only(&["127.0.0.1", "10.0.0.1", "100.64.0.1"]).unwrap_err();
         assert!(several.contains("10.0.0.1, 100.64.0.1"), "{several}");
         let none = only(&["127.0.0.1", "169.254.3.4"]).unwrap_err();
-        assert!(none.contains("no address that other hosts could reach"), "{none}");
+        assert!(none.contains("no IPv4 address that other hosts could reach"), "{none}");
     }
 }

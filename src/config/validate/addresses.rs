@@ -180,7 +180,11 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
         ),
         Some(ip) if m.bind_addresses().iter().all(|bound| bound.is_ipv4() != ip.is_ipv4()) => warn(
             "memberlist.advertise_addr".to_owned(),
-            format!("`{ip}` is in an address family that memberlist.bind_addr does not listen on"),
+            format!(
+                "`{ip}` is in an address family that memberlist.bind_addr does not listen on, so peers cannot \
+                 connect; add \"{}\" to memberlist.bind_addr",
+                if ip.is_ipv4() { "0.0.0.0" } else { "::" }
+            ),
         ),
         _ => {}
     }
