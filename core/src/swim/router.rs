@@ -14,6 +14,7 @@ use super::api::{ExchangeId, Input, Output};
 use super::gossip::direct::{send_compact, send_user};
 use super::gossip::writes::gossip_writes;
 use super::gossip::{gossip, gossip_now};
+use super::labels::checks::is_check;
 use super::push_pull::contact::{Contact, ContactError, ContactErrorKind};
 use super::push_pull::merge;
 use super::push_pull::{AcceptedPushPull, COMPACT_PLACEHOLDER, DialedPushPull, Purpose};
@@ -168,7 +169,7 @@ impl Swim {
         self.shared.effects.stats.packets_received += 1;
         let packet = match decode_packet(bytes, &self.shared.config.packet) {
             Ok(packet) => packet,
-            Err(error) => return self.on_unreadable_packet(from, error),
+            Err(error) => return self.on_unreadable_packet(from, bytes, error),
         };
         self.labels.record_label(from, &packet.label, &self.shared.members);
         for refused in &packet.refused {
@@ -179,10 +180,13 @@ impl Swim {
         }
     }
 
-    fn on_unreadable_packet(&mut self, from: SocketAddr, error: WireError) {
+    fn on_unreadable_packet(&mut self, from: SocketAddr, bytes: &Bytes, error: WireError) {
         self.shared.effects.stats.refuse_packet(error.reason());
         if let WireError::WrongLabel { got } = &error {
             self.labels.refused(got);
+            if is_check(bytes, got, &self.shared) {
+                return;
+            }
             self.labels.record_label(from, got, &self.shared.members);
         }
         // The sender probably belongs to another cluster, or is a member with a different configuration.

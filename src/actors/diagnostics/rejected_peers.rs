@@ -83,7 +83,7 @@ impl RejectedPeers {
 
     /// Returns the label that `ip` recently sent and this node rejected, if any.
     pub(crate) fn label_of(&self, ip: IpAddr) -> Option<Label> {
-        self.limiter.lock().last_fault(ip.to_canonical()).cloned().flatten()
+        self.limiter.lock().last_fault(self.events.env().instant(), ip.to_canonical()).cloned().flatten()
     }
 }
 

@@ -50,8 +50,20 @@ impl<T: PartialEq> PeerReportLimiter<T> {
         room
     }
 
-    /// Returns the latest fault of an address.
-    pub(crate) fn last_fault(&self, ip: IpAddr) -> Option<&T> {
-        self.0.get(&ip).map(|known| &known.fault)
+    /// Returns the latest fault of an address, unless its problem has expired.
+    pub(crate) fn last_fault(&self, now: Instant, ip: IpAddr) -> Option<&T> {
+        let known = self.0.get(&ip)?;
+        (now.saturating_duration_since(known.at) < PROBLEM_TTL).then_some(&known.fault)
     }
+}
+
+#[cfg(test)]
+#[test]
+fn a_fault_is_forgotten_when_its_problem_expires() {
+    let mut limiter = PeerReportLimiter::default();
+    let start = Instant::now();
+    let ip = IpAddr::from([10, 0, 0, 1]);
+    assert!(limiter.should_report(start, ip, "label"));
+    assert_eq!(limiter.last_fault(start + PROBLEM_TTL / 2, ip), Some(&"label"));
+    assert_eq!(limiter.last_fault(start + PROBLEM_TTL, ip), None);
 }

@@ -90,8 +90,8 @@ impl Node {
 
     /// Returns this node's next step towards the label `to`, and whether that step is safe.
     ///
-    /// `to` defaults to the node's own label. The node pings every member with that label to find out whether the
-    /// member accepts it. This also works with Go memberlist nodes.
+    /// `to` defaults to the node's own label. If the node accepts that label, it pings every member with it to find out
+    /// whether the member does too. This also works with Go memberlist nodes.
     ///
     /// # Errors
     /// Returns [`LabelError`] if the node does not use gossip, has shut down or cannot run the check.
@@ -101,6 +101,10 @@ impl Node {
         };
         let options = gossip.transport.wire.options();
         let to = to.unwrap_or_else(|| options.label.clone());
+        if !options.accepts(&to) {
+            // The first step is always safe, and earlier releases would report the pings as foreign traffic.
+            return Ok(plan(&options, &to, &LabelCheck::default(), &BTreeMap::new()));
+        }
         let check = match ask_once(gossip.membership.clone(), CheckLabel(to.clone())).await {
             Ok(answer) => answer.map_err(LabelError::Unchecked)?,
             Err(AskError::Closed) => return Err(LabelError::Closed),

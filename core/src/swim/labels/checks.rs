@@ -6,11 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use bytes::Bytes;
+
 use crate::swim::api::Output;
 use crate::swim::shared::Shared;
 use crate::swim::timers::Timer;
 use crate::wire::message::{Message, NodeName, Ping};
-use crate::wire::{Label, PacketOptions, encode_message, encode_packets};
+use crate::wire::{Label, PacketOptions, decode_packet, encode_message, encode_packets};
 
 /// Maximum pings per member, to tolerate packet loss.
 const CHECK_PINGS: u32 = 4;
@@ -63,6 +65,16 @@ impl LabelChecks {
             self.due(now, id, shared);
         }
     }
+}
+
+/// Returns `true` if a packet that was rejected for its `label` belongs to a check: it has nothing but a live member's
+/// ping of this node. A member that really uses the label also sends acks, gossip and streams.
+pub(crate) fn is_check(bytes: &Bytes, label: &Label, shared: &Shared) -> bool {
+    let options = PacketOptions { label: label.clone(), ..shared.config.packet.clone() };
+    let Ok(packet) = decode_packet(bytes, &options) else { return false };
+    let [Message::Ping(Ping { node, source: Some(source), .. })] = packet.messages.as_slice() else { return false };
+    let sender = shared.members.get(&source.node);
+    shared.is_self(node) && sender.is_some_and(|one| one.is_live() && one.socket_addr() == source.socket_addr())
 }
 
 impl LabelCheck {

@@ -105,6 +105,7 @@ fn label_check_lists_accepting_members_despite_packet_loss() {
         net.nodes[6].swim.foreign_labels().iter().map(|(label, _)| label.clone()).collect::<Vec<_>>(),
         [label("prod")]
     );
+    assert_eq!(net.nodes[6].strangers, [], "a check is not reported as the traffic of another cluster");
 
     // With no peers to query, the check finishes immediately.
     let alone = net.add("alone", 7100, &config("", true, &[]));
