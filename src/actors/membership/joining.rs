@@ -247,7 +247,7 @@ impl Joiner {
                 // The `seed_unresolved` problem logs this at `warn` once a minute.
                 tracing::debug!(%error, "a seed could not be resolved");
             }
-            self.shared.seed_tracker.resolved(self.seeds.named());
+            self.shared.seed_tracker.resolved(self.shared.env.instant(), self.seeds.named());
         } else {
             self.shared.seed_tracker.partly_resolved(self.seeds.named());
         }

@@ -31,9 +31,9 @@ const MAX_REASONS: usize = 3;
 /// Maximum addresses kept per seed. DNS can return any number.
 const MAX_ADDRESSES: usize = 256;
 
-/// How long a seed that has left in order may be missing while no other seed works. It covers a restart, and the time
-/// until DNS drops the address.
-const LEFT_SEED_GRACE: Duration = Duration::from_secs(120);
+/// How long a seed may be missing if it has left in order while no other seed works, or if DNS lists it while another
+/// seed is a member. It covers a restart, and the time until DNS drops the address.
+const MISSING_SEED_GRACE: Duration = Duration::from_secs(120);
 
 /// The time from a member's leave message until its process has ended.
 const STOP_TIME: Duration = Duration::from_secs(2);
@@ -123,6 +123,8 @@ pub(crate) struct SeedTracker {
 #[derive(Debug, Default)]
 struct State {
     names: Vec<SeedName>,
+    /// When the names were last resolved.
+    resolved_at: Option<Instant>,
     contacts: BTreeMap<SocketAddr, Contacted>,
     /// The seeds that have left in order and not returned, with the time at which this node saw that.
     left: BTreeMap<SocketAddr, Instant>,
@@ -149,7 +151,17 @@ pub(crate) struct DnsStats {
 struct Contacted {
     at: Instant,
     answered_at: Option<Instant>,
+    /// The first failed contact since the seed last answered or was a member.
+    failing_since: Option<Instant>,
     outcome: Contact,
+}
+
+impl Contacted {
+    /// Returns `true` if the contact found no program at the address.
+    fn is_vacant(&self) -> bool {
+        let Contact::Failed(error) = &self.outcome else { return false };
+        matches!(error.kind, ContactErrorKind::Refused | ContactErrorKind::Unreachable | ContactErrorKind::Timeout)
+    }
 }
 
 impl SeedTracker {
@@ -171,9 +183,10 @@ impl SeedTracker {
     }
 
     /// Records a new resolution of the seed names, and counts its lookups.
-    pub(crate) fn resolved(&self, names: Vec<SeedName>) {
+    pub(crate) fn resolved(&self, now: Instant, names: Vec<SeedName>) {
         self.partly_resolved(names);
-        let State { names, lookups, .. } = &mut *self.book();
+        let State { names, resolved_at, lookups, .. } = &mut *self.book();
+        *resolved_at = Some(now);
         let looked_up: Vec<_> = names.iter().filter(|name| !name.is_address).collect();
         lookups.all += looked_up.len() as u64;
         lookups.failed += looked_up.iter().filter(|name| name.problem.is_some()).count() as u64;
@@ -203,9 +216,11 @@ impl SeedTracker {
         if !book.names.iter().any(|name| name.addresses.contains(&to)) {
             return;
         }
-        let before = book.contacts.get(&to).and_then(|contacted| contacted.answered_at);
-        let answered_at = if outcome == Contact::Answered { Some(now) } else { before };
-        book.contacts.insert(to, Contacted { at: now, answered_at, outcome });
+        let before = book.contacts.get(&to);
+        let answered_at = if outcome == Contact::Answered { Some(now) } else { before.and_then(|one| one.answered_at) };
+        let has_failed = matches!(outcome, Contact::Failed(_));
+        let failing_since = has_failed.then(|| before.and_then(|one| one.failing_since).unwrap_or(now));
+        book.contacts.insert(to, Contacted { at: now, answered_at, failing_since, outcome });
     }
 
     /// Returns the status of each seed.
@@ -223,9 +238,10 @@ impl SeedTracker {
             return;
         }
         let members: HashSet<SocketAddr> = others(context).collect();
-        book.follow_leaves(now, context, &members);
+        book.follow_members(now, context, &members);
         let seeds = book.list(now, context);
         let has_working_seed = seeds.iter().any(SeedStatus::works);
+        let has_member_seed = seeds.iter().filter_map(|seed| seed.address).any(|address| members.contains(&address));
         let mut found = Vec::new();
         for name in &book.names {
             if let Some(problem) = &name.problem {
@@ -237,7 +253,9 @@ impl SeedTracker {
                 ));
             }
             let is_expected = |address: SocketAddr| {
-                name.is_other_family(address, context.own_addr) || book.has_left(address, now, has_working_seed)
+                name.is_other_family(address, context.own_addr)
+                    || book.has_left(address, now, has_working_seed)
+                    || (has_member_seed && book.may_be_outdated(name, address))
             };
             let is_reported = |seed: &&SeedStatus| seed.failed() && !seed.address.is_some_and(is_expected);
             let failed: Vec<_> = seeds.iter().filter(|seed| seed.seed == name.name).filter(is_reported).collect();
@@ -268,8 +286,8 @@ impl SeedTracker {
 }
 
 impl State {
-    /// Records the seeds that have left, and forgets those that are among the live `members` again.
-    fn follow_leaves(&mut self, now: Instant, context: &SeedContext<'_>, members: &HashSet<SocketAddr>) {
+    /// Records the seeds that have left, and forgets the leaves and failures of those that are live `members`.
+    fn follow_members(&mut self, now: Instant, context: &SeedContext<'_>, members: &HashSet<SocketAddr>) {
         let left = context.members.list.iter().filter(|member| member.state == MemberState::Left);
         for address in left.filter_map(|member| member.socket_addr()) {
             if self.names.iter().any(|name| name.addresses.contains(&address)) {
@@ -277,21 +295,25 @@ impl State {
             }
         }
         self.left.retain(|address, _| !members.contains(address));
+        for (_, contacted) in self.contacts.iter_mut().filter(|(address, _)| members.contains(address)) {
+            contacted.failing_since = None;
+        }
+    }
+
+    /// Returns `true` if the address may be that of a stopped node, which DNS has not dropped yet.
+    fn may_be_outdated(&self, name: &SeedName, address: SocketAddr) -> bool {
+        let Some(contacted) = self.contacts.get(&address) else { return false };
+        let is_recent = |since: Instant| self.resolved_at.is_none_or(|at| at < since + MISSING_SEED_GRACE);
+        let is_from_dns = !name.is_address && name.problem.is_none();
+        is_from_dns && contacted.failing_since.is_none_or(|since| contacted.is_vacant() && is_recent(since))
     }
 
     /// Returns `true` if an orderly leave explains why nothing answers at the address.
     fn has_left(&self, address: SocketAddr, now: Instant, has_working_seed: bool) -> bool {
-        let is_vacant = |contacted: &Contacted| match &contacted.outcome {
-            Contact::Failed(error) => matches!(
-                error.kind,
-                ContactErrorKind::Refused | ContactErrorKind::Unreachable | ContactErrorKind::Timeout
-            ),
-            Contact::Answered | Contact::OwnAddress => false,
-        };
         let Some(left_at) = self.left.get(&address) else { return false };
         // A contact may have failed in any way before the seed joined, or while it was stopping.
         let contacted = self.contacts.get(&address).filter(|contacted| contacted.at > *left_at + STOP_TIME);
-        contacted.is_none_or(is_vacant) && (has_working_seed || now < *left_at + LEFT_SEED_GRACE)
+        contacted.is_none_or(Contacted::is_vacant) && (has_working_seed || now < *left_at + MISSING_SEED_GRACE)
     }
 
     fn list(&self, now: Instant, context: &SeedContext<'_>) -> Vec<SeedStatus> {

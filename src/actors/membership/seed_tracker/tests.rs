@@ -24,7 +24,7 @@ impl World {
     fn new(seeds: &[&str], readiness: ReadyWithoutSeeds) -> Self {
         let names: Vec<String> = seeds.iter().map(|seed| (*seed).to_owned()).collect();
         let book = SeedTracker::new(&names, readiness);
-        book.resolved(names.iter().map(|name| describe_label(name, &[name.as_str()], None)).collect());
+        book.resolved(Instant::now(), names.iter().map(|name| describe_label(name, &[name.as_str()], None)).collect());
         let options = PacketOptions { label: Label::new("prdo").unwrap(), ..PacketOptions::default() };
         let events = EventHub::default();
         let rejected_peers = RejectedPeers::new(EventHub::default(), WireOptions::new(options.clone()));
@@ -77,7 +77,12 @@ impl World {
 
 fn describe_label(name: &str, addresses: &[&str], problem: Option<&str>) -> SeedName {
     let addresses = addresses.iter().map(|address| address.parse().unwrap()).collect();
-    SeedName { name: name.to_owned(), addresses, problem: problem.map(str::to_owned), is_address: false }
+    SeedName {
+        name: name.to_owned(),
+        addresses,
+        problem: problem.map(str::to_owned),
+        is_address: name.parse::<SocketAddr>().is_ok(),
+    }
 }
 
 const A: &str = "10.0.0.2:7946";
@@ -164,10 +169,13 @@ fn unresolvable_seed_is_reported_with_or_without_cached_addresses() {
     let mut world = World::new(&[], ReadyWithoutSeeds::default());
     world.book.set_phase(JoinPhase::Over);
     world.members(&[("me", OWN), ("a", A)]);
-    world.book.resolved(vec![
-        describe_label("dns+gone:7946", &[], Some("resolved to no address")),
-        describe_label("dns+stale:7946", &[A, B], Some("timed out")),
-    ]);
+    world.book.resolved(
+        world.now,
+        vec![
+            describe_label("dns+gone:7946", &[], Some("resolved to no address")),
+            describe_label("dns+stale:7946", &[A, B], Some("timed out")),
+        ],
+    );
     world.fails(B, ContactErrorKind::Refused);
     let expected =
         ["seed_unreachable dns+stale:7946", "seed_unresolved dns+gone:7946", "seed_unresolved dns+stale:7946"];
@@ -175,9 +183,10 @@ fn unresolvable_seed_is_reported_with_or_without_cached_addresses() {
     assert!(world.text("seed_unreachable").starts_with(&format!("1 of 2 addresses of this seed do not answer: {B}: ")));
     assert_eq!(world.outcomes(), ["unresolved", "member", "refused"]);
     // After a DNS change, the problems of removed seeds are cleared.
-    world
-        .book
-        .resolved(vec![describe_label("dns+gone:7946", &[A], None), describe_label("dns+stale:7946", &[A], None)]);
+    world.book.resolved(
+        world.now,
+        vec![describe_label("dns+gone:7946", &[A], None), describe_label("dns+stale:7946", &[A], None)],
+    );
     assert!(world.problems().is_empty());
 }
 
@@ -202,7 +211,7 @@ fn the_other_ip_version_of_a_name_is_no_problem_unless_it_is_the_only_one() {
     world.book.set_phase(JoinPhase::Over);
     world.members(&[("a", A)]);
     for (addresses, expected) in [(&[A, "[::1]:7946"][..], &[][..]), (&["[::1]:7946"], &["seed_unreachable peers"])] {
-        world.book.resolved(vec![describe_label("peers", addresses, None)]);
+        world.book.resolved(world.now, vec![describe_label("peers", addresses, None)]);
         world.fails("[::1]:7946", ContactErrorKind::Refused);
         assert_eq!(world.problems(), expected);
     }
@@ -224,7 +233,34 @@ fn a_seed_that_has_left_is_a_problem_only_if_a_stranger_answers_or_no_seed_works
         assert_eq!(world.problems(), [format!("seed_unreachable {B}")]);
         world.fails(B, ContactErrorKind::Refused);
         assert!(world.problems().is_empty());
-        world.now += LEFT_SEED_GRACE;
+        world.now += MISSING_SEED_GRACE;
         assert_eq!(world.problems().is_empty(), seeds.contains(&A));
     }
+}
+
+#[test]
+fn a_vacant_address_of_a_name_is_a_problem_only_if_dns_keeps_it_or_no_seed_is_a_member() {
+    let mut world = World::new(&[], ReadyWithoutSeeds::Always);
+    world.book.set_phase(JoinPhase::Over);
+    let resolve = |world: &World| world.book.resolved(world.now, vec![describe_label("peers", &[A, B], None)]);
+    resolve(&world);
+    world.fails(B, ContactErrorKind::Refused);
+    assert_eq!(world.problems(), ["alone me", "seed_unreachable peers"]);
+    world.members(&[("a", A)]);
+    assert!(world.problems().is_empty());
+    world.fails(B, ContactErrorKind::Closed);
+    assert_eq!(world.problems(), ["seed_unreachable peers"], "another program has the address");
+
+    world.now += MISSING_SEED_GRACE;
+    world.fails(B, ContactErrorKind::Timeout);
+    assert!(world.problems().is_empty(), "DNS may have dropped the address since it was resolved");
+    resolve(&world);
+    assert_eq!(world.problems(), ["seed_unreachable peers"]);
+
+    // The seed joins, and later crashes.
+    world.members(&[("a", A), ("b", B)]);
+    assert!(world.problems().is_empty());
+    world.members(&[("a", A)]);
+    world.fails(B, ContactErrorKind::Refused);
+    assert!(world.problems().is_empty());
 }
