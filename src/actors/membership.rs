@@ -359,7 +359,11 @@ impl Actor for Membership {
 
 impl Supervised for Membership {
     fn restarting(&mut self, _: &mut Self::Context) {
-        *self = Self::new(self.shared.clone());
+        // The reports know which problems are raised, and must clear them.
+        let detours = std::mem::take(&mut self.detours);
+        let addresses = std::mem::take(&mut self.addresses);
+        let zones = std::mem::take(&mut self.zones);
+        *self = Self { detours, addresses, zones, ..Self::new(self.shared.clone()) };
         // The crash lost the core's broadcast queue, so have the store queue its recent local changes again.
         self.shared.store.rebroadcast.do_send(RebroadcastOwn);
     }

@@ -69,7 +69,7 @@ impl PartitionRingHandle {
     /// `lookback`. Use it to read data written during that period.
     #[must_use]
     pub fn shuffle_shard_with_lookback(&self, tenant: &str, size: usize, lookback: Duration) -> PartitionShard {
-        let now = self.shared.env.now().unix;
+        let now = self.shared.clock.corrected(self.shared.env.now()).unix;
         self.shared.ring.local().into_shard_with_lookback(tenant, size, lookback, now)
     }
 
@@ -106,7 +106,8 @@ impl PartitionRingHandle {
         self.shared.ring.load_full()
     }
 
-    /// Changes a partition's state. Returns `true` if the state was different before.
+    /// Changes a partition's state. Returns `true` if the state was different before, or its timestamp was in the
+    /// future and has been reset.
     ///
     /// Set a partition to INACTIVE before removing it: it is then still read, but no longer written.
     ///
@@ -116,7 +117,8 @@ impl PartitionRingHandle {
         self.edit(|ring, now| ring.change_state(partition, to, now)).await
     }
 
-    /// Locks or unlocks a partition's state. A locked state cannot be changed. Returns `true` if the lock changed.
+    /// Locks or unlocks a partition's state. A locked state cannot be changed. Returns `true` if the lock or its
+    /// timestamp changed.
     ///
     /// # Errors
     /// Returns [`PartitionRingError`] if the partition does not exist or the store fails.

@@ -5,14 +5,18 @@
 //! owners comes from their instance ring.
 //!
 //! - `desc`, `merge`, `codec`: the value (dskit's `PartitionRingDesc`), its merge and its wire format.
+//! - `future_timestamps`, `admission`, `corrected_codec`: writes from wrong clocks and from stale peers.
 //! - `tokens`: stored and derived tokens.
 //! - `ring`, `shard`: lookups and tenant shards.
 //! - `owners`, `replicas`: the instances that own and serve a partition.
 //! - `health`: the health of the owners, and the faults that need an operator.
 //! - `lifecycler`: an instance's maintenance of its partitions.
 
+mod admission;
 mod codec;
+mod corrected_codec;
 mod desc;
+pub(super) mod future_timestamps;
 mod health;
 mod lifecycler;
 mod merge;
@@ -25,9 +29,11 @@ mod tests;
 mod tokens;
 
 pub use self::codec::{PARTITION_RING_CODEC_ID, PartitionRingCodec};
+pub use self::corrected_codec::CorrectedPartitionCodec;
 pub use self::desc::{
     OwnerState, Partition, PartitionError, PartitionOwner, PartitionRingDesc, PartitionState, UnknownPartitionState,
 };
+pub use self::future_timestamps::with_future_timestamps_reset;
 pub use self::health::{OwnerHealth, PartitionFaults, PartitionMonitor};
 pub use self::lifecycler::{PartitionConfig, PartitionLifecycler};
 pub use self::merge::merge_partitions_dskit;

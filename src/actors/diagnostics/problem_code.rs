@@ -209,7 +209,8 @@ problem_codes! {
     ClockOff = "clock_off" {
         explanation: "Judging by the heartbeats of most other instances, this node's clock is so far off that \
             heartbeats expire: by about `heartbeat_timeout` minus `heartbeat_period`, and by more than 5 s. Also \
-            reported if most heartbeats are over 30 minutes ahead of this node's clock.",
+            reported if most heartbeats are over 30 minutes ahead of this node's clock, unless those of the running \
+            instances show that it is right.",
         remedy: "Correct this node's clock. If there is only one other instance, check both clocks.",
         alert: "AnnulusClockSkew",
     }
@@ -220,7 +221,8 @@ problem_codes! {
     }
     DirectPathLost = "direct_path_lost" {
         explanation: "The member in the subject responds to this node's probes only when other members relay them. If \
-            the subject is this node, it cannot reach most members directly.",
+            the subject is this node, it cannot reach most members directly. The problem clears when a direct probe \
+            succeeds.",
         remedy: "Check routes, firewalls and network policies between the hosts.",
         alert: "AnnulusUdpBlocked",
     }
@@ -244,7 +246,7 @@ problem_codes! {
     }
     EntryOverwritten = "entry_overwritten" {
         explanation: "Another process with the same `node.id` overwrites this node's ring entry. Lookups alternate \
-            between the two addresses.",
+            between the two addresses. The problem clears like `id_taken`.",
         remedy: "Give each node its own `node.id`, and restart the one that reports `id_taken`.",
         alert: "AnnulusDuplicateId",
     }
@@ -306,19 +308,24 @@ problem_codes! {
     FutureHeartbeat = "future_heartbeat" {
         explanation: "An instance's heartbeat is over 30 minutes in the future. The instance counts as unhealthy and \
             can be forgotten automatically. Its entry is neither gossiped nor copied to the secondary store. **Mimir, \
-            Loki and Tempo count the instance as healthy until it is forgotten.**",
-        remedy: "Correct that node's clock. If the node is dead, run `annulus ring forget RING ID`.",
+            Loki and Tempo count the instance as healthy until it is forgotten.** Also reported for such a \
+            [timestamp in a partition ring](reference/timers.md#wrong-clocks-in-partition-rings). For an entry that \
+            gossip rejects, the problem clears at most two minutes after the last rejection.",
+        remedy: "Correct that node's clock. If the node is dead, run `annulus ring forget RING ID`. For a partition \
+            ring, follow the message.",
         alert: "AnnulusClockSkew",
     }
     GossipNotSent = "gossip_not_sent" {
         explanation: "A write on this node could not be sent to any other member, and the writer got an error. The \
-            node keeps the write and sends it when the network recovers.",
+            node keeps the write and sends it when the network recovers. The problem clears a minute after the last \
+            such write.",
         remedy: "Fix this host's network, then repeat the write.",
     }
     GossipStoreFull = "gossip_store_full" {
         explanation: "The node's gossip store has reached `memberlist.max_keys` or `memberlist.max_bytes`, or one \
             value would exceed 16 MiB. The node ignores further keys from peers, and rejects local writes that need \
-            more space. Rings are accepted even beyond `max_bytes`.",
+            more space. Rings are accepted even beyond `max_bytes`. The problem clears 90 seconds after the node last \
+            dropped data.",
         remedy: "Delete unused keys, or raise the limits on all nodes.",
     }
     HandOverLate = "hand_over_late" {
@@ -347,7 +354,9 @@ problem_codes! {
         remedy: "Find the client that opens the connections, and block it.",
     }
     IdTaken = "id_taken" {
-        explanation: "Another node was already running with this `node.id` when this node started.",
+        explanation: "Another node was already running with this `node.id` when this node started. After that \
+            node's last write, the problem lasts for the longest of these times: a heartbeat timeout plus a \
+            period, three periods and, in gossip, three push/pull intervals.",
         remedy: "Stop this node, or give it its own `node.id`.",
         alert: "AnnulusDuplicateId",
         not_ready: "always",
@@ -355,8 +364,8 @@ problem_codes! {
     KeyDatedAhead = "key_dated_ahead" {
         explanation: "A key was created or deleted by a node whose clock was over 30 minutes ahead. Later changes to \
             the key are not lost, because they get even later timestamps.",
-        remedy: "Compare the nodes' clocks. The problem clears when the key's timestamp is no longer in the future, or \
-            the key is gone.",
+        remedy: "Compare the nodes' clocks. The problem clears 90 seconds after the key's timestamp was last seen in \
+            the future.",
         alert: "AnnulusClockSkew",
     }
     KeysHidden = "keys_hidden" {
@@ -379,7 +388,7 @@ problem_codes! {
     }
     MigrationForgotten = "migration_forgotten" {
         explanation: "The node cannot read its saved copy of the last decision of a [guided \
-            migration](migration.md#migrate-with-commands) from `node.data_dir`.",
+            migration](migration.md#migrate-with-commands) from `node.data_dir`. The problem clears after ten minutes.",
         remedy: "None. The node reads the decision from the stores.",
     }
     MirrorBehind = "mirror_behind" {
@@ -392,7 +401,7 @@ problem_codes! {
     }
     NameTaken = "name_taken" {
         explanation: "Another node gossips under this node's name from a different address. Peers accept only one of \
-            the two.",
+            the two. The problem clears at most 150 seconds after the node last saw the conflict.",
         remedy: "Give each node its own `node.id`.",
         alert: "AnnulusDuplicateId",
         not_ready: "on the later node, while the other responds",
@@ -545,8 +554,10 @@ problem_codes! {
     SeedUnreachable = "seed_unreachable" {
         explanation: "A seed, or one of the addresses that its name resolves to, is not a cluster member and does not \
             respond. The node retries it every `rejoin_interval`, or more often while it knows no other member. A \
-            seed that has left in order is reported only if no seed has worked for two minutes. If a name has IPv4 and \
-            IPv6 addresses, only those of the node's own IP version are reported.",
+            seed that has left in order is reported only if no seed has worked for two minutes. While another seed is \
+            a member, an address at which nothing listens is reported only if DNS still returns it two minutes later, \
+            or if it is written in `join_members`. If a name has IPv4 and IPv6 addresses, only those of the node's own \
+            IP version are reported.",
         remedy: "Fix the error in the message. Replace retired seeds in `memberlist.join_members`, because a split \
             cluster needs live seeds to heal.",
     }
@@ -562,7 +573,8 @@ problem_codes! {
     }
     ShardMessageLocalOnly = "shard_message_local_only" {
         explanation: "A message or its reply worked with a local shard, but [cannot travel to another \
-            node](messages.md#types-that-cannot-travel). Only debug builds check this.",
+            node](messages.md#types-that-cannot-travel). Only debug builds check this. The problem lasts until the \
+            node restarts.",
         remedy: "The text names the message and the cause. Change the type.",
     }
     ShardPanicked = "shard_panicked" {
@@ -667,7 +679,7 @@ problem_codes! {
     UdpBlocked = "udp_blocked" {
         explanation: "The member in the subject responds to probes over TCP only. It counts as alive, but receives \
             changes seconds late, over connections that it opens itself. If the subject is this node, \
-            no UDP reaches this node.",
+            no UDP reaches this node. The problem clears when a probe over UDP succeeds.",
         remedy: "Open the gossip port for UDP in both directions; in Kubernetes, also declare the container port with \
             `protocol: UDP`. Or set `memberlist.transport: tcp` on all nodes.",
         alert: "AnnulusUdpBlocked",
@@ -681,7 +693,7 @@ problem_codes! {
     UndialableMember = "undialable_member" {
         explanation: "A member was rejected because peers cannot connect to the address that it advertises: port 0, or \
             an unspecified, multicast, broadcast or link-local IPv6 address. The member sees the cluster, but no other \
-            node sees the member.",
+            node sees the member. The problem clears 150 seconds after the last rejection.",
         remedy: "Set `memberlist.advertise_addr` (in Go, `AdvertiseAddr`) on that member.",
     }
     UnknownRing = "unknown_ring" {
@@ -692,7 +704,8 @@ problem_codes! {
     }
     UserCodePanicked = "user_code_panicked" {
         explanation: "The application's code for a stored value (a codec or a value type) panicked on the key in the \
-            subject. The node skips that value, and further updates of the key for up to a minute.",
+            subject. The node skips that value, and further updates of the key for up to a minute. The problem clears \
+            five minutes after the last panic.",
         remedy: "Fix the code, or delete the key.",
     }
     ValuesDiffer = "values_differ" {

@@ -7,7 +7,7 @@ use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 
 /// Lifetime of the `future_heartbeat` problem. The core reports rejections once a minute.
-const FUTURE_HEARTBEAT_TTL: Duration = Duration::from_secs(150);
+const FUTURE_HEARTBEAT_TTL: Duration = Duration::from_secs(120);
 
 /// Lifetime of the `key_dated_ahead` problem: three default push/pull intervals.
 const FUTURE_KEY_TTL: Duration = Duration::from_secs(90);
@@ -19,8 +19,8 @@ const STORE_FULL_TTL: Duration = Duration::from_secs(90);
 pub(super) fn refused(events: &EventHub, key: &str, id: &str) {
     let text = format!(
         "entry {id} of {key}, received by gossip, is rejected because its timestamp is more than half an hour ahead \
-         of this node's clock. Mimir, Loki and Tempo nodes accept the entry and count it as healthy. Correct the \
-         clock of the node that wrote it"
+         of this node's clock. Mimir, Loki and Tempo nodes may accept the entry, and count an instance as healthy. \
+         Correct the clock of the node that wrote it"
     );
     events.raise_for(
         FUTURE_HEARTBEAT_TTL,

@@ -68,8 +68,7 @@ impl ZoneReports {
                      memberlist.zone_aware_routing.role: bridge. If only one node is in the zone, check the zone \
                      name for a typo"
                 );
-                // Let the problem expire, in case the actor crashes before it can clear it.
-                events.raise_for(REPORT_INTERVAL * 3, ProblemCode::ZoneWithoutBridge, zone, Severity::Warning, text);
+                events.raise(ProblemCode::ZoneWithoutBridge, zone, Severity::Warning, text);
             }
         }
         let lacking = &self.lacking;

@@ -53,7 +53,7 @@ impl PartitionRing {
         let ring = shared.ring.load_full();
         let instances = shared.instances.as_ref().map(|ring| ring.load_full());
         let faults = if self.fresh {
-            self.monitor.check(shared.env.now(), &ring, instances.as_deref())
+            self.monitor.check(shared.clock.corrected(shared.env.now()), &ring, instances.as_deref())
         } else {
             self.monitor = shared.monitor.clone();
             PartitionFaults::default()
@@ -102,24 +102,18 @@ impl PartitionRing {
 
     /// Reconciles this node's partitions in the ring with their desired state.
     fn reconcile(&mut self, ctx: &mut Context<Self>) {
-        if self.writing || self.throttled || self.leaving || !self.seen {
+        if self.writing || self.throttled || self.leaving || !self.seen || self.shared.keeper.get().is_none() {
             return;
         }
         let shared = self.shared.clone();
-        let now = self.shared.env.now().unix_secs();
-        let Some(keeper) = self.shared.keeper.get() else { return };
+        let now = shared.clock.theirs(shared.env.now());
         shared.reconciles.fetch_add(1, Ordering::Relaxed);
-        if keeper.reconcile(Some(shared.ring.load().desc()), now).is_none() {
+        if shared.reconciled(Some(shared.ring.load().desc()), now).is_none() {
             return self.shared.events.clear(ProblemCode::PartitionsNotWritten, &self.shared.name);
         }
         self.writing = true;
         self.throttled = true;
-        let work = async move {
-            let keeper = shared.keeper.get();
-            let edit =
-                |ring: Option<&PartitionRingDesc>, now| Ok(keeper.and_then(|keeper| keeper.reconcile(ring, now)));
-            shared.edit(edit).await
-        };
+        let work = async move { shared.edit(|ring, now| Ok(shared.reconciled(ring, now))).await };
         ctx.spawn(work.into_actor(self).map(|written, this, ctx| {
             this.writing = false;
             ctx.run_later(MIN_WRITE_INTERVAL, |this, ctx| {

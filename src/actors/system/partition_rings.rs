@@ -5,8 +5,9 @@ use std::sync::{Arc, OnceLock};
 
 use actix::Addr;
 use annulus_core::kv::Codecs;
+use annulus_core::ring::ClockOffset;
 use annulus_core::ring::partition::{
-    PartitionConfig, PartitionMonitor, PartitionRing, PartitionRingCodec, PartitionRingDesc,
+    CorrectedPartitionCodec, PartitionConfig, PartitionMonitor, PartitionRing, PartitionRingCodec, PartitionRingDesc,
 };
 
 use super::rings::RingEntry;
@@ -29,11 +30,12 @@ pub(crate) struct PartitionRingEntry {
 
 /// Registers the codecs of partition rings. The node also relays and displays partition rings that are not in its own
 /// configuration.
-pub(super) fn register_partition_rings(config: &Config, codecs: &Codecs) {
-    codecs.register_guest(Arc::new(PartitionRingCodec::default()));
+pub(super) fn register_partition_rings(config: &Config, codecs: &Codecs, clock: &ClockOffset) {
+    let corrected = |codec| Arc::new(CorrectedPartitionCodec { codec, clock: clock.clone() });
+    codecs.register_guest(corrected(PartitionRingCodec::default()));
     for ring in &config.partition_rings {
-        codecs
-            .register_key(&config.kv.full_key(&ring.key), Arc::new(PartitionRingCodec { merge: ring.merge_strategy }));
+        let codec = corrected(PartitionRingCodec { merge: ring.merge_strategy });
+        codecs.register_key(&config.kv.full_key(&ring.key), codec);
     }
 }
 
@@ -44,6 +46,7 @@ pub(super) fn start_partition_ring(
     rings: &[RingEntry],
     store: &NodeStore,
     events: &EventHub,
+    clock: &ClockOffset,
 ) -> PartitionRingEntry {
     let owned = ring.join.then(|| ring.numbers(&config.node.id).unwrap_or_default());
     let own = owned.map(|partitions| PartitionConfig {
@@ -60,6 +63,7 @@ pub(super) fn start_partition_ring(
         instances.map_or_else(|| RingConfig::default().heartbeat_timeout, |entry| entry.config.heartbeat_timeout);
     let shared = Arc::new(PartitionRingShared {
         env: events.env().clone(),
+        clock: clock.clone(),
         name: ring.name.clone(),
         key: config.kv.full_key(&ring.key),
         store: store.used_by(format!("{}-lifecycler", ring.name)),

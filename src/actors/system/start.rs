@@ -63,7 +63,7 @@ impl System {
         let codecs = extras.codecs.clone();
         let clock = ClockOffset::default();
         register_rings(&config, &codecs, &clock);
-        register_partition_rings(&config, &codecs);
+        register_partition_rings(&config, &codecs, &clock);
         codecs.register_guest(board_codec());
         if codecs.for_key(JSON_PREFIX).is_none() {
             codecs.register(JSON_PREFIX, Arc::new(LwwMap::<serde_json::Value>::codec()));
@@ -204,7 +204,7 @@ impl System {
         if let Some((guide, _)) = &guide {
             let _ = guide.rings.set(rings.iter().map(|ring| gated_ring(&config, ring)).collect());
         }
-        let start = |ring| start_partition_ring(&spawner, &config, ring, &rings, &store, &events);
+        let start = |ring| start_partition_ring(&spawner, &config, ring, &rings, &store, &events, &clock);
         let partition_rings = config.partition_rings.iter().map(start).collect();
         if let Some(gossip) = &gossip {
             spawner.spawn_task(placement_check::run_checks(config.clone(), members.clone(), events.clone()));

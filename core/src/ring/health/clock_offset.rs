@@ -4,11 +4,16 @@
 //! Only advancing heartbeats count: the timestamp of a dead instance or a newly read entry proves nothing. Delay makes
 //! a clock appear behind, so the greatest of an instance's last three samples is used. The estimate is the median over
 //! all instances, so that one wrong clock cannot decide it.
+//!
+//! A timestamp cannot go back. After its clock was set back, an instance adds one second per heartbeat until the clock
+//! has caught up. Such a *held* timestamp shows no clock, so it counts as no offset.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::clock::Now;
 use crate::ring::desc::Desc;
@@ -18,9 +23,9 @@ use crate::shared_map::Change;
 const MAX_SAMPLES: usize = 8;
 /// Number of an instance's latest samples on which estimates are based.
 pub(super) const RECENT_SAMPLES: usize = 3;
-/// Samples older than this are ignored.
-const SAMPLE_LIFETIME: Duration = Duration::from_secs(300);
-/// If the wall clock and the monotonic clock diverge by more than this, a clock was set and all samples are discarded.
+/// A timestamp in the future is held if it advances by less than this share of the time that passes.
+const MAX_HELD_RATE: f64 = 0.75;
+/// If the wall clock and the monotonic clock diverge by more than this, the clock was set.
 const CLOCK_STEP_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// Clock offset samples from the instances of one ring.
@@ -49,6 +54,40 @@ pub(super) struct Sample {
     pub(super) arrived: Instant,
 }
 
+/// Iterates over the intervals between an instance's recent heartbeats.
+fn recent_intervals(samples: &[Sample]) -> impl Iterator<Item = Interval> {
+    let pairs = samples.iter().zip(samples.iter().skip(1));
+    pairs.rev().take(RECENT_SAMPLES - 1).map(|(earlier, later)| Interval {
+        written: Duration::from_secs(later.gap_secs.unsigned_abs()),
+        arrived: later.arrived.saturating_duration_since(earlier.arrived),
+    })
+}
+
+/// The time between two heartbeats.
+struct Interval {
+    /// The difference between their timestamps.
+    written: Duration,
+    /// The time between their arrivals.
+    arrived: Duration,
+}
+
+/// Returns an instance's heartbeat period, or `None` without two samples. One outage or backlog does not distort it.
+pub(super) fn period_of(samples: &[Sample]) -> Option<Duration> {
+    recent_intervals(samples).map(|interval| interval.written.max(interval.arrived)).min()
+}
+
+/// Returns the offset of an instance's clock, or `None` if it has too few samples or has stopped.
+fn offset_of(samples: &[Sample], timeout: Duration, now: Now) -> Option<i64> {
+    let period = period_of(samples)?;
+    let silence = now.mono.saturating_duration_since(samples.last()?.arrived);
+    if silence > period.saturating_add(timeout.max(period)) {
+        return None;
+    }
+    let greatest = samples.iter().rev().take(RECENT_SAMPLES).map(|sample| sample.offset_secs).max()?;
+    let is_held = recent_intervals(samples).all(|interval| interval.written < interval.arrived.mul_f64(MAX_HELD_RATE));
+    Some(if is_held { greatest.min(0) } else { greatest })
+}
+
 /// An estimate of the local clock's error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClockEstimate {
@@ -63,12 +102,9 @@ pub struct ClockEstimate {
 impl Offsets {
     /// Samples a newly delivered ring. `own` is the id of this node's instance, which is skipped.
     pub fn observe(&mut self, desc: &Desc, own: Option<&str>, now: Now) {
-        if let Some(last) = self.last.replace(now) {
-            let passed = last.unix + now.mono.saturating_duration_since(last.mono);
-            if passed.abs_diff(now.unix) > CLOCK_STEP_THRESHOLD {
-                for other in self.others.values_mut() {
-                    other.samples.clear();
-                }
+        if self.last.replace(now).is_some_and(|last| was_clock_set(last, now)) {
+            for other in self.others.values_mut() {
+                other.samples.clear();
             }
         }
         let seen = std::mem::replace(&mut self.seen, desc.clone());
@@ -103,16 +139,12 @@ impl Offsets {
         self.others.iter().map(|(id, other)| (id, other.samples.as_slice()))
     }
 
-    /// Returns the current estimate, or `None` if no instance has two recent samples.
+    /// Returns the current estimate, or `None` if no running instance has two samples. `timeout` is this node's
+    /// heartbeat timeout.
     #[must_use]
-    pub fn estimate(&self, now: Now) -> Option<ClockEstimate> {
-        let offset = |samples: &[Sample]| {
-            let [_, .., last] = samples else { return None };
-            let greatest = samples.iter().rev().take(RECENT_SAMPLES).map(|sample| sample.offset_secs).max();
-            greatest.filter(|_| now.mono.saturating_duration_since(last.arrived) <= SAMPLE_LIFETIME)
-        };
+    pub fn estimate(&self, timeout: Duration, now: Now) -> Option<ClockEstimate> {
         let mut offsets: Vec<(i64, &Arc<str>)> =
-            self.samples().filter_map(|(id, samples)| Some((offset(samples)?, id))).collect();
+            self.samples().filter_map(|(id, samples)| Some((offset_of(samples, timeout, now)?, id))).collect();
         offsets.sort_unstable();
         // If there are two middle values, use the one closer to zero.
         let low = offsets.len().saturating_sub(1) / 2;
@@ -123,21 +155,50 @@ impl Offsets {
     }
 }
 
-/// A shared handle to the local clock's estimated error. It corrects the timestamps of removals, but never of
-/// heartbeats: peers base their estimates on heartbeats, so two wrong clocks would reinforce each other.
+fn was_clock_set(earlier: Now, now: Now) -> bool {
+    let passed = earlier.unix + now.mono.saturating_duration_since(earlier.mono);
+    passed.abs_diff(now.unix) > CLOCK_STEP_THRESHOLD
+}
+
+/// A shared handle to the local clock's estimated error. It corrects the timestamps of removals and in partition rings,
+/// but never of heartbeats: peers base their estimates on heartbeats, so two wrong clocks would reinforce each other.
 #[derive(Clone, Debug, Default)]
-pub struct ClockOffset(Arc<AtomicI64>);
+pub struct ClockOffset(Arc<SharedOffset>);
+
+#[derive(Debug, Default)]
+struct SharedOffset {
+    offset_secs: AtomicI64,
+    /// The corrected time at which the other nodes' clocks last agreed with it.
+    confirmed: Mutex<Option<Now>>,
+}
 
 impl ClockOffset {
     /// Sets the offset: remote time minus local time, in seconds. Use 0 if the local clock is accurate.
     pub fn set(&self, offset_secs: i64) {
-        self.0.store(offset_secs, Ordering::Relaxed);
+        self.0.offset_secs.store(offset_secs, Ordering::Relaxed);
     }
 
     /// Returns `now` according to the other nodes' clocks, in Unix seconds.
     #[must_use]
     pub fn theirs(&self, now: Now) -> i64 {
-        now.unix_secs().saturating_add(self.0.load(Ordering::Relaxed))
+        now.unix_secs().saturating_add(self.0.offset_secs.load(Ordering::Relaxed))
+    }
+
+    /// Returns `now` with the wall-clock time of the other nodes, in whole seconds.
+    #[must_use]
+    pub fn corrected(&self, now: Now) -> Now {
+        Now { unix: Duration::from_secs(u64::try_from(self.theirs(now)).unwrap_or_default()), ..now }
+    }
+
+    /// Records that the other nodes' clocks agree with the corrected time.
+    pub fn confirm(&self, now: Now) {
+        *self.0.confirmed.lock() = Some(self.corrected(now));
+    }
+
+    /// Returns `true` if the corrected time was confirmed, and has not jumped since.
+    #[must_use]
+    pub fn is_confirmed(&self, now: Now) -> bool {
+        self.0.confirmed.lock().is_some_and(|confirmed| !was_clock_set(confirmed, self.corrected(now)))
     }
 }
 
@@ -149,6 +210,7 @@ mod tests {
     use crate::ring::Instance;
 
     const SECOND: Duration = Duration::from_secs(1);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Simulates a minute of heartbeats every five seconds, with the given clock errors and delays.
     fn after_a_minute(off: &[i64], delay: impl Fn(u32) -> u32) -> (Offsets, Now) {
@@ -172,7 +234,7 @@ mod tests {
     fn clock_offset_is_the_median_over_live_peers() {
         let estimate = |off: &[i64]| {
             let (offsets, now) = after_a_minute(off, |_| 0);
-            offsets.estimate(now).map(|found| (found.offset_secs, found.others))
+            offsets.estimate(TIMEOUT, now).map(|found| (found.offset_secs, found.others))
         };
         assert_eq!(estimate(&[]), None);
         assert_eq!(estimate(&[-7200, -7199, -7201]), Some((-7200, 3)));
@@ -185,12 +247,41 @@ mod tests {
     fn offset_estimate_ignores_one_late_sample_and_stale_or_pre_step_samples() {
         // Suspended for a minute before the last heartbeat.
         let (offsets, now) = after_a_minute(&[0, 0, 0], |round| if round == 11 { 60 } else { 0 });
-        assert_eq!(offsets.estimate(now).unwrap().offset_secs, 0);
+        assert_eq!(offsets.estimate(TIMEOUT, now).unwrap().offset_secs, 0);
         let (mut offsets, now) = after_a_minute(&[7200], |_| 0);
         let set = Now { unix: now.unix + SECOND * 7200, ..now };
         offsets.observe(&Desc { instances: [("i0".into(), Instance::default())].into(), ..Desc::default() }, None, set);
-        assert_eq!(offsets.estimate(set), None);
+        assert_eq!(offsets.estimate(TIMEOUT, set), None);
         let (offsets, now) = after_a_minute(&[7200], |_| 0);
-        assert_eq!(offsets.estimate(now + SECOND * 400), None, "stale samples are ignored");
+        assert!(offsets.estimate(TIMEOUT, now + TIMEOUT).is_some());
+        assert_eq!(offsets.estimate(TIMEOUT, now + TIMEOUT + SECOND), None, "the instance has stopped");
+    }
+
+    #[test]
+    fn a_held_timestamp_counts_as_no_offset_but_a_delayed_one_is_not_held() {
+        let estimate = |written: [i64; 4], arrived: [u32; 4]| {
+            let start = Now { unix: SECOND * 1000, ..Now::read() };
+            let mut offsets = Offsets::default();
+            for (timestamp, arrived) in written.into_iter().zip(arrived) {
+                let instances = [("a".into(), Instance { timestamp, ..Instance::default() })].into();
+                offsets.observe(&Desc { instances, ..Desc::default() }, None, start + SECOND * arrived);
+            }
+            offsets.estimate(TIMEOUT, start + SECOND * arrived[3]).unwrap().offset_secs
+        };
+        assert_eq!(estimate([1600, 1601, 1602, 1603], [0, 5, 10, 15]), 0);
+        assert_eq!(estimate([1600, 1605, 1610, 1615], [0, 5, 10, 19]), 600);
+    }
+
+    #[test]
+    fn a_confirmation_ends_when_the_corrected_time_jumps() {
+        let now = Now { unix: SECOND * 1_000_000, ..Now::read() };
+        let clock = ClockOffset::default();
+        assert!(!clock.is_confirmed(now));
+        clock.confirm(now);
+        assert!(clock.is_confirmed(now + TIMEOUT));
+        let set_back = Now { unix: now.unix - SECOND * 7200, ..now };
+        assert!(!clock.is_confirmed(set_back));
+        clock.set(7200);
+        assert!(clock.is_confirmed(set_back));
     }
 }

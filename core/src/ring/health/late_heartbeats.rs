@@ -7,14 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::clock_offset::{Offsets, RECENT_SAMPLES, Sample};
+use super::clock_offset::{Offsets, RECENT_SAMPLES, Sample, period_of};
 use crate::clock::Now;
 
 /// The share of the timeout that regular heartbeats must use up. It is below 1 because periods vary by 10 %.
 const MIN_USED_SHARE: f64 = 0.8;
 
-/// A late instance counts as stopped after this many periods without a heartbeat, but not before `MIN_SILENCE`.
-const MAX_SILENT_PERIODS: u32 = 3;
+/// A late instance counts as stopped once its next heartbeat is overdue by this many periods or by a heartbeat timeout,
+/// but not before `MIN_SILENCE` has passed since the last one.
+const MAX_OVERDUE_PERIODS: u32 = 2;
 const MIN_SILENCE: Duration = Duration::from_secs(10);
 
 /// An age on arrival that rounding to whole seconds can explain.
@@ -69,7 +70,9 @@ fn lateness(samples: &[Sample], timeout: Duration, now: Now) -> Option<Lateness>
     let arrival_period = last.arrived.saturating_duration_since(first.arrived) / (RECENT_SAMPLES as u32 - 1);
     let is_backlog = arrival_period < period / 2;
     let silence = now.mono.saturating_duration_since(last.arrived);
-    let has_stopped = silence > arrival_period.saturating_mul(MAX_SILENT_PERIODS).max(MIN_SILENCE);
+    let interval = period_of(samples)?;
+    let patience = timeout.clamp(interval / 2, interval.saturating_mul(MAX_OVERDUE_PERIODS));
+    let has_stopped = silence > interval.saturating_add(patience).max(MIN_SILENCE);
 
     let is_clock = age > ROUNDING.max(period / 4);
     let lateness = if is_clock { Lateness::Clock(age) } else { Lateness::Period(period) };
@@ -116,6 +119,13 @@ mod tests {
         assert_eq!(evaluate(&written, &[45, 65, 86, 105], 110), Some(Lateness::Clock(SECOND * 45)));
         assert_eq!(evaluate(&written, &[30, 50, 70, 90], 95), None, "no heartbeat expires");
         assert_eq!(evaluate(&written, &[0, 200, 200, 200], 200), None, "a backlog");
+    }
+
+    #[test]
+    fn an_earlier_outage_does_not_prolong_the_report_about_an_instance_that_has_stopped() {
+        let times = [0, 80, 160, 3600];
+        assert_eq!(evaluate(&times, &times, 3700), Some(Lateness::Period(SECOND * 80)));
+        assert_eq!(evaluate(&times, &times, 3741), None);
     }
 
     #[test]

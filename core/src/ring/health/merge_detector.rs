@@ -5,7 +5,7 @@
 //! together with a known peer that has been out of reach since before the instance registered. Without such a peer, the
 //! instance is a suspect.
 //!
-//! All times are Unix seconds on the local clock.
+//! All times are Unix seconds on the local clock, plus the time by which that clock was set back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,6 +33,8 @@ pub struct MergeDetector {
     removal_window: Duration,
     /// The time of the last observation.
     observed: Option<i64>,
+    /// The seconds by which the clock was set back in total.
+    set_back: i64,
     /// When this node first saw another instance. Instances that appear soon afterwards are assumed to belong to this
     /// cluster.
     joined: Option<i64>,
@@ -77,6 +79,8 @@ impl MergeDetector {
         own: Option<&str>,
         now: i64,
     ) {
+        self.set_back = self.observed.map_or(0, |previous| previous.saturating_sub(now)).max(self.set_back);
+        let now = now.saturating_add(self.set_back);
         let previous = match self.observed.replace(now) {
             Some(previous) if previous == now => return,
             previous => previous.unwrap_or(now),
@@ -90,7 +94,8 @@ impl MergeDetector {
         }
         for (one, heartbeat) in ring.heartbeats().filter(|(one, _)| own != Some(&*one.id)) {
             let joined = *self.joined.get_or_insert(now);
-            let last_live = if heartbeat.fresh { now } else { heartbeat.timestamp.min(previous - 1) };
+            let written = heartbeat.timestamp.saturating_add(self.set_back);
+            let last_live = if heartbeat.fresh { now } else { written.min(previous - 1) };
             let peer = self.record_peer(&one.id, last_live, previous, now);
             let is_new = !std::mem::replace(&mut peer.was_in_ring, true);
             // Convert the registration time to the local clock. The heartbeat and the registration time both come from
@@ -237,6 +242,17 @@ mod tests {
         view.instances.remove("y");
         view.run(5);
         assert_eq!(view.detector.earlier_suspects().count(), 0);
+    }
+
+    #[test]
+    fn a_clock_that_was_set_back_neither_prolongs_a_report_nor_hides_the_next_merge() {
+        let mut view = View::settled(&["a"]);
+        view.add("x", DAY_OLD);
+        assert_eq!(view.run(70), "x");
+        view.now -= 36_000;
+        assert_eq!(view.run(3700), "");
+        view.add("y", DAY_OLD);
+        assert_eq!(view.run(70), "y");
     }
 
     #[test]

@@ -48,7 +48,7 @@ enum Reason {
 }
 
 /// Maximum number of ids listed in [`AdmittedRing::ahead`].
-const MAX_LISTED_IDS: usize = 8;
+pub(crate) const MAX_LISTED_IDS: usize = 8;
 
 /// Minimum number of entries needed to conclude that the local clock is wrong.
 const QUORUM: usize = 3;

@@ -12,6 +12,8 @@
 use crate::clock::Now;
 use crate::kv::{Joined, Value, ValueError};
 use crate::ring::desc::{Desc, Instance};
+use crate::ring::partition::PartitionRingDesc;
+use crate::ring::partition::future_timestamps::{base_for, yielding_to};
 use std::time::Duration;
 
 /// How far in the future a heartbeat may be, as in Cortex. This exceeds the skew of any clock that has been set, and is
@@ -113,12 +115,15 @@ pub fn without_superseded_future_entries(stored: &Desc, update: &Desc, clock: i6
     Some(kept)
 }
 
-/// Merges two values of a key from different stores. For rings, valid entries replace stored entries that are in the
-/// future.
+/// Merges two values of a key from different stores. For rings and partition rings, valid entries replace stored
+/// entries that are in the future.
 ///
 /// # Errors
 /// Returns [`ValueError`] if the values have different types or the type's code panicked.
 pub fn merge(stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueError> {
+    if let Some((stored, ring)) = stored.downcast_ref::<PartitionRingDesc>().zip(update.downcast_ref()) {
+        return Value::new(yielding_to(stored, ring, now.unix_secs())).join(update, now);
+    }
     let rings = stored.downcast_ref::<Desc>().zip(update.downcast_ref::<Desc>());
     match rings
         .and_then(|(stored, update)| without_superseded_future_entries(stored, update, now.unix_secs(), MAX_CLOCK_SKEW))
@@ -133,6 +138,9 @@ pub fn merge(stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueEr
 /// # Errors
 /// As [`merge`].
 pub fn delta(new: &Value, base: Option<&Value>, now: Now) -> Result<Option<Value>, ValueError> {
+    if let Some((base, ring)) = base.and_then(Value::downcast_ref::<PartitionRingDesc>).zip(new.downcast_ref()) {
+        return new.delta(Some(&Value::new(base_for(ring, base, now.unix_secs()))), now);
+    }
     let rings = base.and_then(|base| base.downcast_ref::<Desc>().zip(new.downcast_ref::<Desc>()));
     match rings.and_then(|(base, new)| without_superseded_future_entries(base, new, now.unix_secs(), MAX_CLOCK_SKEW)) {
         Some(base) => new.delta(Some(&Value::new(base)), now),
@@ -140,7 +148,7 @@ pub fn delta(new: &Value, base: Option<&Value>, now: Now) -> Result<Option<Value
     }
 }
 
-/// Returns a ring without its future entries, or `None` if it has none or the value is not a ring.
+/// Returns an instance ring without its future entries, or `None` if it has none or the value is of another type.
 pub(crate) fn stripped(value: &Value, now: Now) -> Option<Value> {
     let ring = value.downcast_ref::<Desc>();
     ring.and_then(|ring| without_future_entries(ring, None, now.unix_secs(), MAX_CLOCK_SKEW)).map(Value::new)

@@ -177,7 +177,6 @@ impl Codec for RulesCodec {
     }
 
     fn admit(&self, incoming: Value, known: Known<'_>, now: Now) -> Admitted {
-        let theirs = Duration::from_secs(u64::try_from(self.clock.theirs(now)).unwrap_or_default());
-        self.rules.admit(incoming, known, Now { unix: theirs, ..now })
+        self.rules.admit(incoming, known, self.clock.corrected(now))
     }
 }

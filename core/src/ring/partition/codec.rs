@@ -7,12 +7,16 @@ use std::sync::Arc;
 
 use serde_json::json;
 
+use super::admission::admit;
 use super::desc::{OwnerState, Partition, PartitionOwner, PartitionRingDesc, PartitionState};
+use super::future_timestamps::yielding_to;
 use super::merge::merge_partitions_dskit;
 use crate::clock::Now;
-use crate::kv::{Codec, CodecError, Joined, TypeMismatch, Value, ValueError, snappy};
+use crate::kv::admission::{Admitted, Known};
+use crate::kv::{Codec, CodecError, Joined, Mergeable, TypeMismatch, Value, ValueError, snappy};
 use crate::ring::MergeStrategy;
 use crate::ring::codec::{MAX_DECLARED, MAX_TEXT, MAX_TOKENS, MAX_UNKNOWN};
+use crate::ring::merge::future_timestamps;
 use crate::ring::protobuf::{Field, Payload, UnknownFields, put_bytes, put_varint, take_varint};
 
 /// The codec's id on the wire.
@@ -22,6 +26,8 @@ pub const PARTITION_RING_CODEC_ID: &str = "partitionRingDesc";
 const MAX_ENTRIES: usize = 100_000;
 
 /// The codec for partition rings, with the id `partitionRingDesc`.
+///
+/// With either merge strategy, a write that is over 30 minutes in the future loses against any write that is not.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PartitionRingCodec {
     /// How updates are merged.
@@ -48,16 +54,27 @@ impl Codec for PartitionRingCodec {
     }
 
     fn join(&self, stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueError> {
-        if self.merge == MergeStrategy::Lattice {
-            return stored.join(update, now);
-        }
-        let ring = |value: &Value| value.downcast_ref::<PartitionRingDesc>().cloned().ok_or(TypeMismatch);
-        let mut joined = ring(stored)?;
-        let update = ring(update)?;
-        Ok(match merge_partitions_dskit(&mut joined, &update, false, now.unix_secs()) {
+        let known = stored.downcast_ref::<PartitionRingDesc>().ok_or(TypeMismatch)?;
+        let update = update.downcast_ref::<PartitionRingDesc>().ok_or(TypeMismatch)?;
+        let clock = now.unix_secs();
+        let mut joined = yielding_to(known, update, clock);
+        let update = yielding_to(update, known, clock);
+        let change = match self.merge {
+            MergeStrategy::Lattice => joined.join(&update, now),
+            MergeStrategy::Dskit => merge_partitions_dskit(&mut joined, &update, false, clock),
+        };
+        Ok(match change {
             Some(change) => Joined { value: Value::new(joined), change: Some(Value::new(change)) },
             None => Joined { value: stored.clone(), change: None },
         })
+    }
+
+    fn delta(&self, new: &Value, base: Option<&Value>, now: Now) -> Result<Option<Value>, ValueError> {
+        future_timestamps::delta(new, base, now)
+    }
+
+    fn admit(&self, incoming: Value, known: Known<'_>, now: Now) -> Admitted {
+        admit(incoming, known, now.unix_secs())
     }
 
     fn goes_first(&self) -> bool {

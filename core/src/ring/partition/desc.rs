@@ -5,9 +5,13 @@ use std::sync::Arc;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::future_timestamps::{is_ahead, next_timestamp};
 use crate::ring::protobuf::UnknownFields;
 use crate::ring::tokens::spread_tokens;
 use crate::shared_map::SharedMap;
+
+/// The state timestamp of a partition that its owner has created without knowing whether it exists.
+pub(super) const PLACEHOLDER_TIMESTAMP: i64 = 1;
 
 /// The stored form of a partition ring: all partitions and their owners. Clones share structure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -232,10 +236,10 @@ impl Partition {
         self.state == PartitionState::Deleted
     }
 
-    /// Sets the state. The timestamp is `now`, or just after the previous change if that is later.
+    /// Sets the state, with a timestamp that replaces the previous change.
     pub(super) fn set_state(&mut self, state: PartitionState, now: i64) {
         self.state = state;
-        self.state_timestamp = now.max(self.state_timestamp.saturating_add(1));
+        self.state_timestamp = next_timestamp(self.state_timestamp, now);
     }
 }
 
@@ -268,6 +272,8 @@ impl PartitionRingDesc {
 
     /// Changes a partition's state at `now` (Unix seconds). Returns `false` if it was already in that state.
     ///
+    /// A timestamp over 30 minutes after `now` is reset even if the state stays the same, which counts as a change.
+    ///
     /// # Errors
     /// Returns [`PartitionError`] and changes nothing if the partition is missing or locked, or the transition is not
     /// allowed.
@@ -275,7 +281,11 @@ impl PartitionRingDesc {
         let known = self.partition_mut(partition)?;
         let from = known.state;
         if from == to {
-            return Ok(false);
+            let needs_reset = is_ahead(known.state_timestamp, now);
+            if needs_reset {
+                known.state_timestamp = now;
+            }
+            return Ok(needs_reset);
         }
         if !from.may_become(to) {
             return Err(PartitionError::NotAllowed { partition, from, to });
@@ -287,17 +297,18 @@ impl PartitionRingDesc {
         Ok(true)
     }
 
-    /// Locks or unlocks a partition's state at `now` (Unix seconds). Returns `true` if the lock changed.
+    /// Locks or unlocks a partition's state at `now` (Unix seconds). Returns `true` if the lock changed, or if
+    /// its timestamp was reset because it was over 30 minutes after `now`.
     ///
     /// # Errors
     /// Returns [`PartitionError::Missing`] if the partition is not in the ring.
     pub fn lock_state(&mut self, partition: i32, locked: bool, now: i64) -> Result<bool, PartitionError> {
         let known = self.partition_mut(partition)?;
-        if known.state_change_locked == locked {
+        if known.state_change_locked == locked && !is_ahead(known.state_change_locked_timestamp, now) {
             return Ok(false);
         }
         known.state_change_locked = locked;
-        known.state_change_locked_timestamp = now.max(known.state_change_locked_timestamp.saturating_add(1));
+        known.state_change_locked_timestamp = next_timestamp(known.state_change_locked_timestamp, now);
         Ok(true)
     }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::desc::{PartitionState, instance_of};
+use super::future_timestamps::future_writes;
 use super::ring::PartitionRing;
 use super::tokens::TokenSource;
 use crate::clock::Now;
@@ -69,6 +70,8 @@ pub struct PartitionFaults {
     pub retained: Vec<i32>,
     /// The partitions whose tokens this version cannot derive, so that they get no keys.
     pub unknown_tokens: Vec<i32>,
+    /// Descriptions of the states, locks and owners whose timestamps are in the future.
+    pub dated_ahead: Vec<String>,
 }
 
 /// Tracks how long the faults of a partition ring have lasted.
@@ -94,7 +97,8 @@ impl PartitionMonitor {
     /// Evaluates the ring. Call it periodically.
     pub fn check(&mut self, now: Now, ring: &PartitionRing, instances: Option<&Snapshot>) -> PartitionFaults {
         let age = |since: Instant| now.mono.saturating_duration_since(since);
-        let mut faults = PartitionFaults::default();
+        let dated_ahead = future_writes(ring.desc(), now.unix_secs());
+        let mut faults = PartitionFaults { dated_ahead, ..PartitionFaults::default() };
         if ring.in_state(PartitionState::Active).next().is_some() {
             self.none_active_since = None;
         } else {

@@ -4,7 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::desc::{OwnerState, Partition, PartitionOwner, PartitionRingDesc, PartitionState, instance_of};
+use super::desc::{
+    OwnerState, PLACEHOLDER_TIMESTAMP, Partition, PartitionOwner, PartitionRingDesc, PartitionState, instance_of,
+};
+use super::future_timestamps::next_timestamp;
 
 /// An instance's settings for a partition ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +52,7 @@ impl PartitionConfig {
         for &partition in &self.partitions {
             let id = self.owner_id(partition);
             let known = ring.owners.get(&*id).cloned().unwrap_or_default();
-            let updated_timestamp = now.max(known.updated_timestamp.saturating_add(1));
+            let updated_timestamp = next_timestamp(known.updated_timestamp, now);
             let tombstone = PartitionOwner { partition, state: OwnerState::Deleted, updated_timestamp, ..known };
             ring.owners.insert(id.into(), tombstone);
         }
@@ -103,7 +106,7 @@ impl PartitionLifecycler {
                         // so that an existing state wins the merge.
                         None => {
                             partition.state = PartitionState::Pending;
-                            partition.state_timestamp = 1;
+                            partition.state_timestamp = PLACEHOLDER_TIMESTAMP;
                         }
                     }
                     ring.partitions.insert(*number, partition);
@@ -134,9 +137,9 @@ impl PartitionLifecycler {
         if known.is_some_and(|known| known.partition == partition && !known.is_deleted()) {
             return;
         }
-        let after = known.map_or(i64::MIN, |known| known.updated_timestamp.saturating_add(1));
+        let updated_timestamp = known.map_or(now, |known| next_timestamp(known.updated_timestamp, now));
         let unknown = known.map(|known| known.unknown.clone()).unwrap_or_default();
-        let owner = PartitionOwner { partition, state: OwnerState::Active, updated_timestamp: now.max(after), unknown };
+        let owner = PartitionOwner { partition, state: OwnerState::Active, updated_timestamp, unknown };
         ring.owners.insert(id.into(), owner);
     }
 

@@ -11,7 +11,12 @@ use std::sync::Arc;
 use super::desc::{OwnerState, Partition, PartitionOwner, PartitionRingDesc, PartitionState};
 use crate::clock::Now;
 use crate::kv::Mergeable;
+use crate::ring::protobuf::UnknownFields;
 use crate::shared_map::{Change, SharedMap};
+
+/// Maximum number of removed partitions and owners that are remembered after their tombstones expire. A partition keeps
+/// its 2 KiB of tokens, which a dskit node takes only from the first entry that it receives.
+const MAX_FORGOTTEN: usize = 1_000;
 
 /// How to break a tie between two writes in the same second.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -155,9 +160,8 @@ impl Mergeable for PartitionRingDesc {
                 (None, Some(new)) => Some(new.clone()),
                 (Some(old), Some(new)) => TieBreak::Greater.partition(old, new),
                 (Some(old), None) if !old.is_deleted() => {
-                    let mut removed = old.clone();
-                    removed.set_state(PartitionState::Deleted, now.unix_secs());
-                    Some(removed)
+                    let state_timestamp = now.unix_secs().max(old.state_timestamp.saturating_add(1));
+                    Some(Partition { state: PartitionState::Deleted, state_timestamp, ..old.clone() })
                 }
                 // A missing tombstone is not a removal, because readers receive rings without tombstones.
                 _ => None,
@@ -200,6 +204,23 @@ impl Mergeable for PartitionRingDesc {
         let is_old = |date: i64| before_unix_secs.is_none_or(|before| date < before);
         let partitions = retain(&mut self.partitions, |one| !(one.is_deleted() && is_old(one.state_timestamp)));
         partitions + retain(&mut self.owners, |one| !(one.is_deleted() && is_old(one.updated_timestamp)))
+    }
+
+    fn forgotten(&self, earlier: Option<&Self>, before_unix_secs: Option<i64>) -> Option<Self> {
+        let is_old = |date: i64| before_unix_secs.is_none_or(|before| date < before);
+        let mut expired = Self { unknown: UnknownFields::default(), ..self.clone() };
+        expired.partitions.retain(|_, one| one.is_deleted() && is_old(one.state_timestamp));
+        expired.owners.retain(|_, one| one.is_deleted() && is_old(one.updated_timestamp));
+        let mut removed = earlier.cloned().unwrap_or_default();
+        TieBreak::Greater.merge(&mut removed, &expired);
+
+        let partitions = removed.partitions.values().map(|one| one.state_timestamp);
+        let mut dates: Vec<i64> = partitions.chain(removed.owners.values().map(|one| one.updated_timestamp)).collect();
+        if let Some(last_dropped) = dates.len().checked_sub(MAX_FORGOTTEN + 1) {
+            let cut = *dates.select_nth_unstable(last_dropped).1;
+            removed.remove_tombstones(Some(cut.saturating_add(1)));
+        }
+        (!Mergeable::is_empty(&removed)).then_some(removed)
     }
 
     fn is_empty(&self) -> bool {

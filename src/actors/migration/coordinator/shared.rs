@@ -23,6 +23,9 @@ use crate::actors::protocol::CompareStores;
 use crate::config::{Config, state_file};
 use crate::env::Env;
 
+/// Lifetime of the `migration_forgotten` problem.
+const FORGOTTEN_TTL: Duration = Duration::from_secs(10 * 60);
+
 /// Timeout for reading or writing the decisions in one store.
 pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -88,7 +91,8 @@ impl GuideShared {
                     "cannot read the saved migration decision: {error}. This node follows the decisions in the stores \
                      instead. Check that the file is readable and intact"
                 );
-                events.raise(ProblemCode::MigrationForgotten, &file.display().to_string(), Severity::Warning, text);
+                let subject = file.display().to_string();
+                events.raise_for(FORGOTTEN_TTL, ProblemCode::MigrationForgotten, &subject, Severity::Warning, text);
                 Follower::default()
             }
         }

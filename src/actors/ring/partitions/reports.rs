@@ -55,6 +55,16 @@ pub(super) fn faults(
         )
     });
     report(ProblemCode::PartitionTokensUnknown, unknown_tokens);
+    let dated_ahead = (!faults.dated_ahead.is_empty()).then(|| {
+        format!(
+            "in this partition ring, these timestamps are more than half an hour ahead of this node's clock: {}. \
+             Members can disagree about such entries. Compare the nodes' clocks. Once they agree, a node that owns a \
+             partition resets the timestamps. Otherwise repeat the change with `annulus partitions state` or `lock`, \
+             or remove the owner with `annulus partitions forget`",
+            list(&faults.dated_ahead, MAX_LISTED)
+        )
+    });
+    report(ProblemCode::FutureHeartbeat, dated_ahead);
 }
 
 /// Lists partitions with their owners, as in `1 (ingester-1 is missing)`. Returns `None` if there are none.

@@ -5,10 +5,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use annulus_core::kv::{CasAction, CasOutcome, SharedStore, StoreError, Value};
-use annulus_core::ring::Snapshot;
 use annulus_core::ring::partition::{
     PartitionConfig, PartitionError, PartitionLifecycler, PartitionMonitor, PartitionRing, PartitionRingDesc,
+    with_future_timestamps_reset,
 };
+use annulus_core::ring::{ClockOffset, Snapshot};
 use parking_lot::Mutex;
 
 use crate::actors::diagnostics::events::EventHub;
@@ -33,6 +34,8 @@ pub enum PartitionRingError {
 
 pub(crate) struct PartitionRingShared {
     pub(crate) env: Env,
+    /// Corrects the time of this node's edits.
+    pub(crate) clock: ClockOffset,
     /// The ring's name in configuration, metrics and URLs.
     pub(crate) name: String,
     /// The ring's key in the store, including the prefix.
@@ -60,8 +63,17 @@ pub(crate) struct PartitionRingShared {
 }
 
 impl PartitionRingShared {
-    /// Edits the ring in this node's store. `edit` receives the ring, including removed entries, and the time in Unix
-    /// seconds. It returns the new ring, or `None` for no change, and may be called several times.
+    /// Returns the ring as this node's partitions need it at `now` (Unix seconds), or `None` if it needs no change. If
+    /// other nodes confirm the time, also resets the timestamps that are in the future.
+    pub(super) fn reconciled(&self, ring: Option<&PartitionRingDesc>, now: i64) -> Option<PartitionRingDesc> {
+        let keeper = self.keeper.get()?;
+        let is_confirmed = self.clock.is_confirmed(self.env.now());
+        let reset = ring.filter(|_| is_confirmed).and_then(|ring| with_future_timestamps_reset(ring, now));
+        keeper.reconcile(reset.as_ref().or(ring), now).or(reset)
+    }
+
+    /// Edits the ring in this node's store. `edit` receives the ring, including removed entries, and the corrected
+    /// time in Unix seconds. It returns the new ring, or `None` for no change, and may be called several times.
     pub(crate) async fn edit<F>(&self, edit: F) -> Result<CasOutcome, PartitionRingError>
     where
         F: Fn(Option<&PartitionRingDesc>, i64) -> Result<Option<PartitionRingDesc>, PartitionError> + Send,
@@ -77,13 +89,14 @@ impl PartitionRingShared {
         let refused = Arc::<Mutex<Option<PartitionError>>>::default();
         let told = refused.clone();
         let env = self.env.clone();
+        let clock = self.clock.clone();
         let callback = move |current: Option<&Value>| {
             let ring = match current.map(|value| value.downcast_ref::<PartitionRingDesc>()) {
                 None => None,
                 Some(Some(ring)) => Some(ring),
                 Some(None) => return CasAction::Abort("the value under the ring's key is not a partition ring".into()),
             };
-            match edit(ring, env.now().unix_secs()) {
+            match edit(ring, clock.theirs(env.now())) {
                 Ok(Some(ring)) => CasAction::Write(Value::new(ring)),
                 Ok(None) => CasAction::Keep,
                 Err(error) => {

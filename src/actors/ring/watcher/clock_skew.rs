@@ -1,7 +1,5 @@
 //! Detects wrong clocks, local or remote, from the heartbeat timestamps in a ring.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::clock::Now;
@@ -23,6 +21,9 @@ const MAX_UNCORRECTED_OFFSET: Duration = Duration::from_secs(60);
 /// Maximum instances per ring that are reported individually.
 const MAX_REPORTED_INSTANCES: usize = 16;
 
+/// Lifetime of `future_heartbeat`. The problem is raised every second while the timestamp is in the future.
+const FUTURE_HEARTBEAT_TTL: Duration = Duration::from_secs(3);
+
 /// Tracks the timestamps of one ring.
 pub(super) struct ClockSkewDetector {
     ring: String,
@@ -31,8 +32,6 @@ pub(super) struct ClockSkewDetector {
     clock: ClockOffset,
     events: EventHub,
     offsets: Offsets,
-    /// Instances reported for future timestamps at the last check.
-    ahead: BTreeSet<Arc<str>>,
 }
 
 impl ClockSkewDetector {
@@ -44,7 +43,6 @@ impl ClockSkewDetector {
             clock: shared.clock.clone(),
             events: shared.events.clone(),
             offsets: Offsets::default(),
-            ahead: BTreeSet::new(),
         }
     }
 
@@ -59,13 +57,12 @@ impl ClockSkewDetector {
     }
 
     /// Raises and clears the clock problems.
-    pub(super) fn report(&mut self, snapshot: &Snapshot, now: Now) {
+    pub(super) fn report(&self, snapshot: &Snapshot, now: Now) {
         self.report_ahead(snapshot, now);
         self.report_clock(snapshot, now);
     }
 
-    fn report_ahead(&mut self, snapshot: &Snapshot, now: Now) {
-        let before = std::mem::take(&mut self.ahead);
+    fn report_ahead(&self, snapshot: &Snapshot, now: Now) {
         let all = snapshot.dated_ahead().len();
         for (one, timestamp) in snapshot.dated_ahead().take(MAX_REPORTED_INSTANCES) {
             let ahead = format_offset(timestamp.saturating_sub(now.unix_secs()));
@@ -83,16 +80,15 @@ impl ClockSkewDetector {
                 self.ring,
                 shell_command("annulus ring forget", &[&self.ring, &one.id]),
             );
-            self.events.raise(ProblemCode::FutureHeartbeat, &self.subject(&one.id), Severity::Warning, text);
-            self.ahead.insert(one.id.clone());
+            let subject = format!("{}/{}", self.ring, one.id);
+            self.events.raise_for(
+                FUTURE_HEARTBEAT_TTL,
+                ProblemCode::FutureHeartbeat,
+                &subject,
+                Severity::Warning,
+                text,
+            );
         }
-        for id in before.difference(&self.ahead) {
-            self.events.clear(ProblemCode::FutureHeartbeat, &self.subject(id));
-        }
-    }
-
-    fn subject(&self, id: &str) -> String {
-        format!("{}/{id}", self.ring)
     }
 
     fn report_clock(&self, snapshot: &Snapshot, now: Now) {
@@ -100,13 +96,20 @@ impl ClockSkewDetector {
         let exceeds = |estimate: &ClockEstimate, limit: Duration| estimate.offset_secs.unsigned_abs() > limit.as_secs();
         // A larger offset lets a heartbeat expire before the next one arrives.
         let tolerated = timeout.saturating_sub(max_heartbeat_age(self.heartbeat_period)).max(MAX_UNREPORTED_OFFSET);
-        let estimate = self.offsets.estimate(now).filter(|estimate| exceeds(estimate, tolerated));
+        let estimate = self.offsets.estimate(timeout, now);
+        let is_accurate = estimate.as_ref().is_some_and(|estimate| !exceeds(estimate, tolerated));
         // Correct for the offset only if it was estimated from at least two other nodes' clocks. With only one, either
         // clock could be the wrong one, so the offset is only reported.
         let followed = estimate
             .as_ref()
             .filter(|estimate| estimate.others > 1 && exceeds(estimate, MAX_UNCORRECTED_OFFSET.max(timeout)));
         self.clock.set(followed.map_or(0, |estimate| estimate.offset_secs));
+        if is_accurate || followed.is_some() {
+            self.clock.confirm(now);
+        }
+        if is_accurate {
+            return self.events.clear(ProblemCode::ClockOff, &self.ring);
+        }
         let text = match &estimate {
             Some(ClockEstimate { offset_secs, others, example }) => {
                 let apart = format_offset(*offset_secs);
