@@ -348,6 +348,9 @@ impl Node {
     /// instance must have been ACTIVE for `min_ready_duration` (15 s by default). A node is never ready after a call to
     /// [`Node::leave`] or [`Node::stop`], or after it has failed.
     ///
+    /// If gossip is the primary store, a node that returns at a new address also waits until its peers accept it, for
+    /// at most a heartbeat timeout.
+    ///
     /// Readiness does not require enough other instances for a quorum. Otherwise the first instances of a deployment
     /// would never become ready.
     ///

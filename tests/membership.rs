@@ -5,6 +5,8 @@ mod connectivity;
 mod encryption;
 mod joining;
 mod labels;
+mod lost_packets;
+mod new_addresses;
 mod propagation;
 mod reused_addresses;
 mod srv_seeds;

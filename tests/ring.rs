@@ -5,6 +5,7 @@ mod cortex;
 mod fleet_faults;
 mod hand_over;
 mod instance_problems;
+mod leaves;
 mod lookups;
 mod operations;
 mod partition_owners;

@@ -47,6 +47,7 @@
 //!   newcomer does not rebroadcast the members it learns this way.
 //! * A lone ping or ack has no checksum, regardless of the peer's version. memberlist also sends them without one.
 //! * The 4- and 16-byte forms of an IPv4 address are equivalent.
+//! * A node that has left can check that the other members have received its leave.
 //! * Broadcasts are sent more often in clusters of fewer than ten members. See [`retransmit_limit`].
 //! * Broadcasts that are too large for a packet are sent over streams.
 //! * New names are rate-limited (see [`NEW_NAMES_BURST`]), and names with control characters are rejected.
@@ -70,7 +71,7 @@
 //! | `rules` | admitting and applying alive, suspect and dead messages; suspicion timeouts |
 //! | `probing` | failure detection, responses to probes, and the local health score |
 //! | `gossip` | gossip rounds and broadcast queues |
-//! | `push_pull` | full state exchanges over streams |
+//! | `push_pull` | full state exchanges over streams, and detecting that they stall |
 //! | `lifecycle` | joining, reconnecting, leaving, and detecting an earlier process with the same name |
 //! | `labels` | labels that peers send and accept |
 //!
@@ -114,6 +115,7 @@ pub use gossip::broadcasts::{MAX_USER_QUEUE, MAX_USER_QUEUE_BYTES, retransmit_li
 pub use labels::by_address::HeardLabels;
 pub use labels::{ForeignLabels, MAX_FOREIGN_LABELS};
 pub use lifecycle::join::JOIN_GRACE;
+pub use lifecycle::leave_check::{LeaveTerms, UnconfirmedLeave};
 pub use members::durable::Durable;
 pub use members::member::Member;
 pub use members::place::{MAX_ZONE_LEN, NodeRole, Place};
@@ -142,10 +144,12 @@ use self::lifecycle::duplicate_name::Twin;
 use self::lifecycle::fast_rejoin::FastRejoin;
 use self::lifecycle::join::Joins;
 use self::lifecycle::leave::Leave;
+use self::lifecycle::leave_check::LeaveCheck;
 use self::lifecycle::rejoin::Rejoin;
 use self::probing::Probing;
 use self::probing::reachability::ReachabilityCheck;
 use self::probing::responder::Responder;
+use self::push_pull::path_check::PathCheck;
 use self::push_pull::{Purpose, PushPulls};
 use self::rules::Rules;
 use self::shared::Shared;
@@ -166,10 +170,12 @@ pub struct Swim {
     gossip_rounds: GossipRounds,
     early_rounds: EarlyRounds,
     push_pulls: PushPulls,
+    path_check: PathCheck,
     joins: Joins,
     rejoin: Rejoin,
     catch_up: CatchUp,
     leave: Leave,
+    leave_check: LeaveCheck,
     labels: Labels,
     label_checks: LabelChecks,
     twin: Twin,
@@ -200,7 +206,7 @@ impl Swim {
 
     /// Returns whether an earlier process with this node's name may still be running.
     #[must_use]
-    pub const fn may_have_twin(&self) -> bool {
+    pub fn may_have_twin(&self) -> bool {
         self.twin.may_be_running()
     }
 
@@ -262,10 +268,12 @@ impl Swim {
             gossip_rounds: GossipRounds::default(),
             early_rounds: EarlyRounds::default(),
             push_pulls: PushPulls::default(),
+            path_check: PathCheck::default(),
             joins: Joins::default(),
             rejoin: Rejoin::default(),
             catch_up: CatchUp::default(),
             leave: Leave::default(),
+            leave_check: LeaveCheck::default(),
             labels: Labels::default(),
             label_checks: LabelChecks::default(),
             twin: Twin::default(),

@@ -135,7 +135,7 @@ impl Gossip {
 
     /// Processes the backlog for one time slice, then yields to other tasks before continuing.
     fn work(&mut self, ctx: &mut Context<Self>) {
-        let has_more = self.backlog.work(&self.shared, &mut self.transfers);
+        let has_more = self.backlog.work(&self.shared, &self.membership, &mut self.transfers);
         self.pump(ctx);
         if has_more {
             let turn = tokio::task::yield_now().into_actor(self);

@@ -5,6 +5,7 @@ pub(super) mod joining;
 pub(crate) mod keys;
 pub(crate) mod members;
 pub(crate) mod metadata;
+mod name_reports;
 mod probe_fallbacks;
 mod publisher;
 mod requests;
@@ -16,17 +17,16 @@ pub(crate) mod shared;
 pub(crate) mod srv;
 mod zone_reports;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, StreamHandler, Supervised, WrapFuture};
 use annulus_core::swim::{
     ContactError, Input, Member, MemberEvent, Output, Place, Reachability, ResumeState, Swim, SwimConfig,
+    UnconfirmedLeave,
 };
 use annulus_core::wire::PacketOptions;
-use annulus_core::wire::message::{Alive, NodeName};
+use annulus_core::wire::message::NodeName;
 use bytes::Bytes;
 use futures_util::stream;
 use rand::SeedableRng;
@@ -36,13 +36,13 @@ use tokio::sync::oneshot;
 use self::address_reports::AddressReports;
 use self::joining::Joiner;
 use self::keys::LabelCheck;
+use self::name_reports::NameReports;
 use self::probe_fallbacks::ProbeFallbackReports;
 use self::publisher::Publisher;
 use self::shared::MembershipShared;
 use self::zone_reports::ZoneReports;
 use super::diagnostics::events::NodeEvent;
 use super::diagnostics::problem_code::ProblemCode;
-use super::diagnostics::problems::Severity;
 use super::protocol::{EncodeState, JoinOutcome, OpenStream, RebroadcastOwn, RemoteState, UserMessages, drillable};
 use super::supervision::ask::PendingReplies;
 use super::supervision::timer::CoreTimer;
@@ -50,9 +50,6 @@ use crate::transport::InboundPacket;
 
 /// Maximum packets handled before timers can run.
 const MAX_BATCH: usize = 64;
-
-/// Lifetime of the `name_taken` problem.
-const NAME_TAKEN_TTL: Duration = Duration::from_secs(150);
 
 /// The bit that marks the id of an inbound exchange, so that it never collides with the id of an outbound one.
 const INBOUND: u64 = 1 << 63;
@@ -67,6 +64,7 @@ pub(crate) struct Membership {
     joins: PendingReplies<JoinOutcome>,
     checks: PendingReplies<Result<LabelCheck, String>>,
     leaving: Vec<oneshot::Sender<bool>>,
+    leave_check: Option<oneshot::Sender<Result<(), UnconfirmedLeave>>>,
     /// Number of packets that the transport accepted, plus streams opened that expect no reply. A broadcast of local
     /// updates counts as sent if it increases this number.
     handed_over: u64,
@@ -76,6 +74,8 @@ pub(crate) struct Membership {
     detours: ProbeFallbackReports,
     /// Problems about unreachable advertised addresses.
     addresses: AddressReports,
+    /// Problems about this node's name.
+    names: NameReports,
     /// The core's reachability at the last report.
     reachability: Reachability,
     /// Problems about zones without a bridge.
@@ -114,10 +114,12 @@ impl Membership {
             joins: PendingReplies::default(),
             checks: PendingReplies::default(),
             leaving: Vec::new(),
+            leave_check: None,
             handed_over: 0,
             last_send_error: None,
             detours: ProbeFallbackReports::default(),
             addresses: AddressReports::default(),
+            names: NameReports::default(),
             reachability: Reachability::Unknown,
             zones: ZoneReports::default(),
             fast_rejoin: false,
@@ -143,6 +145,7 @@ impl Membership {
         self.shared.may_have_twin.store(self.swim.may_have_twin(), Ordering::Release);
         self.shared.awaits_name.store(self.swim.awaits_name(), Ordering::Release);
         self.publish_changes();
+        self.names.update(&self.shared);
         self.report_reachability();
         self.report_probe_fallbacks();
         self.zones.report(self.shared.env.instant(), &self.shared.events);
@@ -162,7 +165,7 @@ impl Membership {
                     if let MemberEvent::Conflict { existing, other } = &event
                         && existing.name == self.shared.local.name
                     {
-                        self.report_name_taken(other);
+                        name_reports::announced(&self.shared, other);
                     }
                     self.shared.events.publish(node_event(event));
                 }
@@ -218,16 +221,15 @@ impl Membership {
             }
             Output::PacketRejected { from, error } => self.shared.rejected_peers.refused(from, &error),
             Output::Undialable { alive, reason } => {
-                self.addresses.undialable(self.shared.env.instant(), &self.shared.events, &alive, reason);
+                let MembershipShared { env, events, heartbeat_timeout, .. } = &*self.shared;
+                self.addresses.undialable(env.instant(), *heartbeat_timeout, events, &alive, reason);
             }
-            Output::Twin { addr, running } => {
-                if running {
-                    self.raise_name_taken(&addr.to_string());
-                } else {
-                    // No other process with this node's name appears to be running. Usually `addr` was this node's own
-                    // address before a crash. If there is a real conflict after all, the problem is raised again later.
-                    self.shared.events.clear(ProblemCode::NameTaken, "");
-                }
+            Output::Twin { addr, running } => name_reports::checked(&self.shared, addr, running),
+            Output::LargeMessagesLost { lasts } => {
+                address_reports::report_large_messages_lost(&self.shared.events, &self.shared.local, lasts);
+            }
+            Output::LargeMessagesArrive => {
+                self.shared.events.clear(ProblemCode::BroadcastsLost, &self.shared.local.addr.to_string());
             }
             Output::JoinDone { id, joined, errors } => self.joins.complete(id, JoinOutcome { joined, errors }),
             Output::LabelChecked { id, accept, silent } => {
@@ -240,6 +242,11 @@ impl Membership {
                 let heard = self.swim.stats().leaves_timed_out == 0;
                 for waiting in self.leaving.drain(..) {
                     let _ = waiting.send(heard);
+                }
+            }
+            Output::LeaveChecked(result) => {
+                if let Some(waiting) = self.leave_check.take() {
+                    let _ = waiting.send(result);
                 }
             }
             Output::SendPacket { .. } | Output::UserMessage { .. } | Output::Event(_) => {}
@@ -297,25 +304,6 @@ impl Membership {
         }
     }
 
-    /// Reports that another node gossips under this node's name. The core emits this once a minute.
-    fn report_name_taken(&self, other: &Alive) {
-        let theirs =
-            other.addr.to_ip().map_or_else(|| "?".to_owned(), |ip| SocketAddr::new(ip, other.port).to_string());
-        self.raise_name_taken(&theirs);
-    }
-
-    /// Raises `name_taken` because the node at the address `theirs` uses this node's name. The problem blocks readiness
-    /// only if the other node had the name first.
-    fn raise_name_taken(&self, theirs: &str) {
-        let severity = if self.swim.may_have_twin() { Severity::NotReady } else { Severity::Warning };
-        let text = format!(
-            "another node uses this node's name {} from {theirs} (this node is at {}). Members reject the one that \
-             joined later. Give each node its own node.id",
-            self.shared.local.name, self.shared.local.addr
-        );
-        self.shared.events.raise_for(NAME_TAKEN_TTL, ProblemCode::NameTaken, "", severity, text);
-    }
-
     fn set_timer(&mut self, ctx: &mut Context<Self>) {
         self.timer.arm(self.swim.next_deadline(), ctx, |this, ctx| {
             this.timer.fired();
@@ -359,7 +347,13 @@ impl Actor for Membership {
 
 impl Supervised for Membership {
     fn restarting(&mut self, _: &mut Self::Context) {
-        *self = Self::new(self.shared.clone());
+        // Keep the lists of raised problems, so that the new actor can clear them.
+        *self = Self {
+            detours: std::mem::take(&mut self.detours),
+            addresses: std::mem::take(&mut self.addresses),
+            names: std::mem::take(&mut self.names),
+            ..Self::new(self.shared.clone())
+        };
         // The crash lost the core's broadcast queue, so have the store queue its recent local changes again.
         self.shared.store.rebroadcast.do_send(RebroadcastOwn);
     }

@@ -12,7 +12,7 @@ use annulus_core::kv::gossip::transfer::{Envelope, Purpose, Request, Response, R
 use annulus_core::kv::{CasFn, CasOutcome, Decide, StoreError, Value};
 use annulus_core::migration::{OpId, ParityReport, RuntimeMulti, Side};
 use annulus_core::ring::Desc;
-use annulus_core::swim::{ContactError, UserBroadcast};
+use annulus_core::swim::{ContactError, LeaveTerms, UnconfirmedLeave, UserBroadcast};
 use annulus_core::wire::compact::Outbound;
 use annulus_core::wire::{Key, Label, StreamMessage};
 use bytes::Bytes;
@@ -123,6 +123,10 @@ message!(SetSeeds => ());
 /// fails. If the actor crashes first, the restarted actor also sends the leave message and responds to a retry.
 pub(crate) struct LeaveCluster;
 message!(LeaveCluster => bool);
+
+/// Checks that the members that stay have this node's leave. Send it after [`LeaveCluster`].
+pub(crate) struct CheckLeave(pub(crate) LeaveTerms);
+message!(CheckLeave => Result<(), UnconfirmedLeave>);
 
 /// Broadcasts store updates. Local updates are sent to a few members immediately, and the response follows once the
 /// operating system has accepted those packets. An acknowledged write has therefore already left the process. Fails if

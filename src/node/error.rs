@@ -51,6 +51,9 @@ pub enum NotReady {
         /// The store and a description of the progress.
         progress: String,
     },
+    /// The node has returned at a new address, and its peers do not send it gossip yet.
+    #[error("waiting for peers to accept this node's new address: they still reserve its name for the old one")]
+    AwaitingName,
 }
 
 /// The error returned by [`RingHandle::set_read_only`](super::RingHandle::set_read_only).

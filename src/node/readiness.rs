@@ -26,7 +26,15 @@ pub(super) fn missing(system: &System) -> Vec<NotReady> {
     let catching_up = progress.map(|progress| NotReady::CatchingUp { progress });
     let problems =
         system.events.current_problems().into_iter().filter(|problem| problem.severity == Severity::NotReady);
-    rings.chain(joining).chain(catching_up).chain(restoring(system)).chain(problems.map(NotReady::Problem)).collect()
+    let waits = rings.chain(joining).chain(awaiting_name(system)).chain(catching_up).chain(restoring(system));
+    waits.chain(problems.map(NotReady::Problem)).collect()
+}
+
+/// Returns a reason if the node reads gossip, but its peers do not accept it yet.
+fn awaiting_name(system: &System) -> Option<NotReady> {
+    let membership = &system.gossip.as_ref()?.shared;
+    let waits = membership.awaits_name() && !membership.is_name_overdue() && system.primary_catch_up().is_some();
+    waits.then_some(NotReady::AwaitingName)
 }
 
 /// Returns the progress of a restore that holds the node's operations.

@@ -139,6 +139,7 @@ fn of_readiness(system: &System, reason: &NotReady) -> Finding {
         }
         NotReady::CatchingUp { .. } if is_new => (true, format!("Starting for {uptime}: {reason}."), "kv catch-up"),
         NotReady::Restoring { .. } => (is_new, format!("Starting for {uptime}: {reason}."), "migrate status"),
+        NotReady::AwaitingName => (true, format!("Starting for {uptime}: {reason}."), "wait --for ready"),
         NotReady::Joining if is_new => {
             (true, format!("Starting for {uptime}: waiting for a seed to respond."), "members")
         }

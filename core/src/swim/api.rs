@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::lifecycle::leave_check::{LeaveTerms, UnconfirmedLeave};
 use super::members::member::Member;
 use super::push_pull::contact::{Contact, ContactError};
 use crate::wire::compact::Outbound;
@@ -105,11 +106,14 @@ pub enum Input {
     /// Replaces the seeds that this node should stay connected to. Seeds that are not live members are contacted
     /// periodically.
     SetSeeds(Vec<SocketAddr>),
-    /// Turns fast rejoining on or off. While it is on, this node checks every second for restarted seeds, and for the
-    /// release of its name. It is off in a new or resumed core.
+    /// Turns fast rejoining on or off. While it is on, this node checks every second for restarted seeds. It is off in
+    /// a new or resumed core.
     SetFastRejoin(bool),
     /// Leaves the cluster. Completes with [`Output::LeaveDone`]. A core that has left cannot join again.
     Leave,
+    /// Checks that the members that stay have this node's leave and its state. Use it after [`Input::Leave`]. Completes
+    /// with [`Output::LeaveChecked`].
+    CheckLeave(Box<LeaveTerms>),
     /// Queues a broadcast to all members.
     Broadcast(UserBroadcast),
     /// Runs a gossip round immediately.
@@ -213,8 +217,8 @@ pub enum Output {
         /// Why the address is undialable, as a counter label.
         reason: &'static str,
     },
-    /// Another process was using this node's name when this node joined. Emitted at the join, each time that process
-    /// responds to a ping, and once more when it has stopped responding.
+    /// Another process uses this node's name. Emitted at a join that lists it, each time that it responds to a ping, and
+    /// once more when it has stopped responding.
     Twin {
         /// The other process's gossip address.
         addr: SocketAddr,
@@ -242,6 +246,15 @@ pub enum Output {
     },
     /// This node has left: its leave message was sent often enough, it has no peers, or the leave timed out.
     LeaveDone,
+    /// The check of the leave ended.
+    LeaveChecked(Result<(), UnconfirmedLeave>),
+    /// Push/pulls keep timing out with members that answer pings. Repeated for as long as that continues.
+    LargeMessagesLost {
+        /// The time after which this is outdated, unless it has been repeated.
+        lasts: Duration,
+    },
+    /// A push/pull has succeeded after a timeout.
+    LargeMessagesArrive,
 }
 
 /// A change in the membership. Each carries the member as it is after the change.

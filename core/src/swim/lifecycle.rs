@@ -5,4 +5,5 @@ pub(super) mod duplicate_name;
 pub(super) mod fast_rejoin;
 pub(super) mod join;
 pub(super) mod leave;
+pub(super) mod leave_check;
 pub(super) mod rejoin;

@@ -19,12 +19,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use self::fallbacks::{Detour, Detours, ProbeWay};
-use super::api::{ExchangeId, Output};
+use super::api::ExchangeId;
 use super::members::member::Member;
 use super::shared::Shared;
 use super::timers::{Timer, TimerId};
+use crate::wire::encode_message;
 use crate::wire::message::{Ack, IndirectPing, MemberState, Message, Nack, NodeName, Ping, StreamMessage, Suspect};
-use crate::wire::{encode_message, encode_request};
 
 /// The prober's position in the member table, and the probe in progress.
 #[derive(Debug, Default)]
@@ -225,15 +225,9 @@ impl Probe {
     /// Pings over a stream, for the rest of the probe's time (memberlist v0.6.0, net.go, `sendPingAndWaitForAck`).
     fn send_stream_ping(&mut self, now: Instant, target: &Member, shared: &mut Shared) {
         let timeout = self.deadline.saturating_duration_since(now);
-        if shared.config.disable_tcp_pings || !target.supports_stream_pings() || timeout.is_zero() {
-            return;
+        if !shared.config.disable_tcp_pings && !timeout.is_zero() {
+            self.stream = shared.stream_ping(target, self.seq_no, timeout);
         }
-        let Some(to) = target.socket_addr() else { return };
-        let exchange = shared.effects.next_exchange();
-        self.stream = Some(exchange);
-        let ping = Ping { seq_no: self.seq_no, node: target.name.clone(), source: shared.source() };
-        let bytes = encode_request(&StreamMessage::Ping(ping), &shared.config.packet, &mut shared.effects.nonces);
-        shared.effects.push(Output::OpenStream { exchange, to, bytes, expect_reply: true, timeout });
     }
 }
 

@@ -8,6 +8,7 @@
 
 pub(super) mod contact;
 pub(super) mod merge;
+pub(super) mod path_check;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -73,6 +74,10 @@ pub(super) enum Purpose {
     Rejoin,
     /// To discover the nodes that joined at the same time as this one.
     CatchUp,
+    /// To find out whether exchanges with all members stall.
+    PathCheck,
+    /// To deliver this node's leave and its last changes.
+    Leave,
 }
 
 impl Purpose {

@@ -37,6 +37,7 @@ impl Swim {
     /// 3. State exchanges with other zones, if the local zone has lost its last bridge.
     /// 4. Scheduling of the next gossip round, if any broadcast is queued.
     /// 5. Completion of a pending leave, if the leave message has been sent often enough.
+    /// 6. The next step in the check of the leave.
     pub fn handle(&mut self, now: Now, input: Input) {
         let now = now.mono;
         self.on_input(now, input);
@@ -48,6 +49,10 @@ impl Swim {
         }
         self.gossip_rounds.wake(now, &mut self.shared);
         self.leave.check(self.push_pulls.has_contacts(), &mut self.shared);
+        if self.shared.is_leaving {
+            let recipient = self.leave_check.advance(now, &mut self.shared);
+            self.contact(now, recipient, Purpose::Leave);
+        }
     }
 
     fn on_input(&mut self, now: Instant, input: Input) {
@@ -75,6 +80,7 @@ impl Swim {
             Input::SetSeeds(seeds) => self.rejoin.set_seeds(now, seeds, shared),
             Input::SetFastRejoin(enabled) => self.fast_rejoin.set_enabled(now, enabled, shared),
             Input::Leave => self.on_leave(now),
+            Input::CheckLeave(terms) => self.leave_check.begin(now, *terms, shared),
             Input::Broadcast(broadcast) => {
                 // Heartbeats need no early round: they are frequent, and a member that misses one gets the next.
                 let rebroadcast = broadcast.beats.is_empty() && !broadcast.local;
@@ -144,6 +150,8 @@ impl Swim {
             Timer::LabelCheck(id) => self.label_checks.due(now, id, shared),
             Timer::Twin => self.twin.due(now, shared),
             Timer::Leave => self.leave.timeout_due(shared),
+            Timer::LeaveCheck => self.leave_check.due(now, shared),
+            Timer::PathCheck => self.push_pulls.begin_with_random(now, 1, Purpose::PathCheck, shared),
         }
     }
 
@@ -208,7 +216,7 @@ impl Swim {
         }
     }
 
-    /// Routes an ack to the state machine that sent the ping. Five state machines send pings, but they take their
+    /// Routes an ack to the state machine that sent the ping. Six state machines send pings, but they take their
     /// sequence numbers from one counter, so at most one recognizes the ack.
     fn on_ack(&mut self, now: Instant, from: SocketAddr, ack: &Ack) {
         let shared = &mut self.shared;
@@ -218,6 +226,7 @@ impl Swim {
             self.reachability.acked();
         } else if !self.responder.ack(ack.seq_no, shared) && !self.twin.ack(now, ack.seq_no, shared) {
             self.label_checks.ack(now, ack.seq_no, shared);
+            self.leave_check.ack(ack.seq_no);
         }
     }
 
@@ -239,6 +248,9 @@ impl Swim {
 
     pub(super) fn apply(&mut self, now: Instant, message: MemberMessage) {
         let change = self.rules.apply(now, message, &mut self.shared);
+        if let Some(twin) = self.shared.reported_twin.take() {
+            self.twin.reported(now, twin, &mut self.shared);
+        }
         self.on_change(now, change);
     }
 
@@ -311,13 +323,21 @@ impl Swim {
         exchange: ExchangeId,
         result: Result<Option<StreamMessage>, ContactError>,
     ) {
-        if matches!(result, Ok(Some(StreamMessage::Ack(_)))) {
+        if let Ok(Some(StreamMessage::Ack(ack))) = &result {
             self.reachability.stream_answered(now, &self.shared);
+            self.leave_check.ack(ack.seq_no);
+        }
+        let is_ack = matches!(result, Ok(Some(StreamMessage::Ack(_))));
+        if let attempts @ 1.. = self.path_check.stream_ended(now, exchange, is_ack, &mut self.shared) {
+            self.push_pulls.begin_with_random(now, attempts, Purpose::PathCheck, &mut self.shared);
         }
         if self.probing.stream_reply(exchange, result.as_ref().ok().and_then(Option::as_ref)) {
             return;
         }
         let Some(dialed) = self.push_pulls.ended(exchange) else { return };
+        if result.as_ref().is_err_and(|error| error.kind == ContactErrorKind::Timeout) {
+            self.path_check.timed_out(now, dialed, &mut self.shared);
+        }
         let before = self.shared.own_incarnation();
         let contact = match merge::remote_state(result) {
             // The seed is busy with other joins. Do not add it as a member yet, or it would not treat this node as a
@@ -376,12 +396,15 @@ impl Swim {
         if dialed.purpose.is_join() {
             self.twin.joined(now, dialed.to, &remote.nodes, &mut self.shared);
         }
+        if remote.user_state != COMPACT_PLACEHOLDER && dialed.to != self.shared.local.addr {
+            self.path_check.state_received(&mut self.shared);
+        }
         self.fast_rejoin.responded(dialed.to, &remote.nodes, &mut self.shared);
         // A bridge always rebroadcasts the members that it learns, because its zone learns of other zones only through
         // it.
         let rebroadcast = self.shared.is_bridge() || self.catch_up.should_rebroadcast(dialed.purpose);
         let contact = self.merge(now, remote, Origin::Answer { rebroadcast });
-        self.fast_rejoin.claim_name(&mut self.shared);
+        self.fast_rejoin.claim_name(now, &mut self.shared);
         contact
     }
 
@@ -439,7 +462,8 @@ impl Swim {
                 self.continue_join(now, id);
             }
             Purpose::CatchUp if has_failed => self.catch_up.schedule_push_pull(now, &mut self.shared),
-            Purpose::CatchUp | Purpose::Periodic | Purpose::Repair | Purpose::Rejoin => {}
+            Purpose::Leave => self.leave_check.delivery_ended(to, contact == Contact::Answered),
+            Purpose::CatchUp | Purpose::Periodic | Purpose::Repair | Purpose::Rejoin | Purpose::PathCheck => {}
         }
     }
 

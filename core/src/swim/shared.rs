@@ -5,12 +5,12 @@
 //! on its own.
 
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rand::rngs::{SmallRng, StdRng};
 
-use super::api::{LocalNode, Output};
+use super::api::{ExchangeId, LocalNode, Output};
 use super::config::SwimConfig;
 use super::effects::Effects;
 use super::gossip::broadcasts::{Audience, Broadcasts, MIN_TRANSMITS, retransmit_limit};
@@ -18,7 +18,7 @@ use super::members::member::Member;
 use super::members::table::MemberTable;
 use super::probing::awareness::Awareness;
 use super::zones::Zones;
-use crate::wire::message::{Message, NodeName, Source, StreamMessage, UserBroadcast, WireIp};
+use crate::wire::message::{Message, NodeName, Ping, Source, StreamMessage, UserBroadcast, WireIp};
 use crate::wire::{COMPOUND_HEADER, COMPOUND_PART, encode_message, encode_packets, encode_request, packet_overhead};
 
 /// See the [module](self).
@@ -32,6 +32,8 @@ pub(super) struct Shared {
     pub(super) zones: Zones,
     /// When another node last announced this node's name. Messages addressed to that name may go to the other node.
     pub(super) name_conflict_at: Option<Instant>,
+    /// The address of that node, from the report of the conflict until the router has started to check it.
+    pub(super) reported_twin: Option<SocketAddr>,
     /// When a probe last got no direct ack in time.
     pub(super) ack_missed_at: Option<Instant>,
     /// The local health score.
@@ -52,6 +54,7 @@ impl Shared {
             local,
             is_leaving: false,
             name_conflict_at: None,
+            reported_twin: None,
             ack_missed_at: None,
             members: MemberTable::new(&mut nonces),
             broadcasts: Broadcasts::new(),
@@ -160,6 +163,16 @@ impl Shared {
         let bytes = encode_request(&StreamMessage::User(bytes), &self.config.packet, &mut self.effects.nonces);
         let timeout = self.config.stream_timeout;
         self.effects.push(Output::OpenStream { exchange, to, bytes, expect_reply: false, timeout });
+    }
+
+    /// Pings a member over a stream. Returns `None` if the member does not support that.
+    pub(super) fn stream_ping(&mut self, member: &Member, seq_no: u32, timeout: Duration) -> Option<ExchangeId> {
+        let to = member.socket_addr().filter(|_| member.supports_stream_pings())?;
+        let exchange = self.effects.next_exchange();
+        let ping = Ping { seq_no, node: member.name.clone(), source: self.source() };
+        let bytes = encode_request(&StreamMessage::Ping(ping), &self.config.packet, &mut self.effects.nonces);
+        self.effects.push(Output::OpenStream { exchange, to, bytes, expect_reply: true, timeout });
+        Some(exchange)
     }
 
     /// Queues a membership message about the member `name`.

@@ -53,6 +53,10 @@ pub(super) enum Timer {
     Twin,
     /// The leave timed out.
     Leave,
+    /// Repeat the pings that check the leave.
+    LeaveCheck,
+    /// Try again whether a push/pull stalls.
+    PathCheck,
 }
 
 /// Identifies a scheduled timer by its due time and a sequence number.

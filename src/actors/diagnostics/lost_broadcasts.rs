@@ -2,9 +2,14 @@
 //!
 //! If large packets are lost but small ones are not (a smaller path MTU, or a firewall that drops fragments), probes
 //! succeed but no broadcast arrives. Push/pull masks this by delivering everything half a minute late.
+//!
+//! A quiet fleet sends only compact heartbeats, so no broadcast may show that the loss has ended. A heartbeat shows it
+//! if heartbeats were lost too, or if nothing has needed repair for a heartbeat timeout.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::events::EventHub;
 use super::problem_code::ProblemCode;
@@ -14,17 +19,23 @@ use super::problems::Severity;
 /// broadcast resets the count.
 const MAX_CONSECUTIVE_PUSH_PULLS: u32 = 4;
 
-/// Lifetime of the problem. An update by broadcast clears it earlier.
-const PROBLEM_TTL: Duration = Duration::from_secs(300);
-
 /// Counts updates by the path on which they arrived.
 #[derive(Debug)]
 pub(crate) struct UpdateSources {
     own: String,
     broadcasts: AtomicU64,
     push_pulls: AtomicU64,
-    /// Number of push/pulls that brought updates since an update last arrived by broadcast.
-    in_a_row: AtomicU32,
+    streak: Mutex<Option<Streak>>,
+}
+
+/// The push/pulls that have brought updates since one last arrived by broadcast.
+#[derive(Clone, Copy, Debug)]
+struct Streak {
+    count: u32,
+    /// How many of them followed the last compact heartbeat.
+    since_heartbeat: u32,
+    /// One heartbeat timeout after the last of them.
+    quiet_at: Instant,
 }
 
 impl UpdateSources {
@@ -33,32 +44,53 @@ impl UpdateSources {
             own: own.to_owned(),
             broadcasts: AtomicU64::new(0),
             push_pulls: AtomicU64::new(0),
-            in_a_row: AtomicU32::new(0),
+            streak: Mutex::new(None),
         }
     }
 
     /// Records that a peer's broadcast changed a local value.
     pub(crate) fn record_broadcast(&self, events: &EventHub) {
         self.broadcasts.fetch_add(1, Ordering::Relaxed);
-        if self.in_a_row.swap(0, Ordering::Relaxed) >= MAX_CONSECUTIVE_PUSH_PULLS {
-            events.clear(ProblemCode::BroadcastsLost, &self.own);
+        self.end(&mut self.streak.lock(), events);
+    }
+
+    /// Records that a compact heartbeat changed a local value.
+    pub(crate) fn record_heartbeat(&self, now: Instant, events: &EventHub) {
+        let mut current = self.streak.lock();
+        let Some(streak) = current.as_mut() else { return };
+        if std::mem::take(&mut streak.since_heartbeat) >= MAX_CONSECUTIVE_PUSH_PULLS || now >= streak.quiet_at {
+            self.end(&mut current, events);
         }
     }
 
-    /// Records that a push/pull changed a local value. That is expected for a join, so joins never raise the problem.
-    pub(crate) fn record_push_pull(&self, join: bool, events: &EventHub) {
+    /// Records that a push/pull changed a local value that no peer can have broadcast to this node, as in a join.
+    pub(crate) fn record_expected_push_pull(&self) {
         self.push_pulls.fetch_add(1, Ordering::Relaxed);
-        if join || self.in_a_row.fetch_add(1, Ordering::Relaxed).saturating_add(1) < MAX_CONSECUTIVE_PUSH_PULLS {
-            return;
-        }
-        if events.has_address_problem() {
+    }
+
+    /// Records that a push/pull or a repair brought a change whose broadcast this node has missed.
+    pub(crate) fn record_push_pull(&self, now: Instant, heartbeat_timeout: Duration, events: &EventHub) {
+        self.push_pulls.fetch_add(1, Ordering::Relaxed);
+        let mut current = self.streak.lock();
+        let earlier = current.filter(|streak| now < streak.quiet_at + heartbeat_timeout);
+        let count = earlier.map_or(0, |streak| streak.count).saturating_add(1);
+        let since_heartbeat = earlier.map_or(0, |streak| streak.since_heartbeat).saturating_add(1);
+        *current = Some(Streak { count, since_heartbeat, quiet_at: now + heartbeat_timeout });
+        if count < MAX_CONSECUTIVE_PUSH_PULLS || events.has_address_problem() {
             return;
         }
         let text = "this node gets updates only by push/pull; no broadcasts arrive. The node sees all changes late, \
              and heartbeats may look stale. Either all packets to it are lost, or only the large ones. Open its gossip \
              port for UDP and check the path MTU (to make packets smaller, lower memberlist.udp_buffer_size on the \
              other nodes)";
-        events.raise_for(PROBLEM_TTL, ProblemCode::BroadcastsLost, &self.own, Severity::Warning, text);
+        let lasts = heartbeat_timeout.saturating_mul(2);
+        events.raise_for(lasts, ProblemCode::BroadcastsLost, &self.own, Severity::Warning, text);
+    }
+
+    fn end(&self, streak: &mut Option<Streak>, events: &EventHub) {
+        if streak.take().is_some_and(|streak| streak.count >= MAX_CONSECUTIVE_PUSH_PULLS) {
+            events.clear(ProblemCode::BroadcastsLost, &self.own);
+        }
     }
 
     /// Returns how often remote updates changed local values, by broadcast and by push/pull.
@@ -71,24 +103,27 @@ impl UpdateSources {
 mod tests {
     use super::*;
 
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
     #[test]
     fn updates_only_via_push_pull_raise_a_problem_that_a_broadcast_clears() {
         let events = EventHub::default();
         let news = UpdateSources::new("me");
+        let now = events.env().instant();
         let is_told = || !events.current_problems().is_empty();
         for _ in 0..10 {
-            news.record_push_pull(true, &events);
+            news.record_expected_push_pull();
         }
         assert!(!is_told(), "updates from joins do not count");
         for _ in 0..3 {
             for _ in 0..MAX_CONSECUTIVE_PUSH_PULLS - 1 {
-                news.record_push_pull(false, &events);
+                news.record_push_pull(now, TIMEOUT, &events);
             }
             assert!(!is_told());
             news.record_broadcast(&events);
         }
         for _ in 0..MAX_CONSECUTIVE_PUSH_PULLS {
-            news.record_push_pull(false, &events);
+            news.record_push_pull(now, TIMEOUT, &events);
         }
         assert!(is_told());
         news.record_broadcast(&events);

@@ -176,9 +176,10 @@ problem_codes! {
     BroadcastsLost = "broadcasts_lost" {
         explanation: "Recent updates reached this node only in the periodic state exchange (push/pull), so it sees \
             changes late. The packets that normally carry updates to it are being lost, either all of them or the \
-            large ones.",
-        remedy: "Open this node's gossip port for UDP in both directions. Check the path MTU, or lower \
-            `memberlist.udp_buffer_size` on its peers.",
+            large ones. If the subject is this node's address, push/pulls time out too, so the node misses large \
+            updates entirely.",
+        remedy: "Open this node's gossip port for UDP in both directions. Check the path MTU. If only UDP is \
+            affected, you can instead lower `memberlist.udp_buffer_size` on its peers.",
         alert: "AnnulusUdpBlocked",
     }
     CatchUpIncomplete = "catch_up_incomplete" {
@@ -392,8 +393,10 @@ problem_codes! {
     }
     NameTaken = "name_taken" {
         explanation: "Another node gossips under this node's name from a different address. Peers accept only one of \
-            the two.",
-        remedy: "Give each node its own `node.id`.",
+            the two. If the subject is this node's name, peers have reserved it for another address for over a \
+            heartbeat timeout.",
+        remedy: "Give each node its own `node.id`. If the other process has stopped, lower \
+            `memberlist.dead_node_reclaim_time` on the peers.",
         alert: "AnnulusDuplicateId",
         not_ready: "on the later node, while the other responds",
     }

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::shared::GossipShared;
+use crate::actors::membership::shared::MembershipShared;
 use crate::transport::BytePermit;
 
 /// How long the actor works on the backlog before yielding. It never yields in the middle of a key-value pair.
@@ -51,10 +52,15 @@ impl Backlog {
     }
 
     /// Works for one time slice. Returns whether work remains.
-    pub(super) fn work(&mut self, shared: &GossipShared, transfers: &mut Transfers) -> bool {
+    pub(super) fn work(
+        &mut self,
+        shared: &GossipShared,
+        membership: &MembershipShared,
+        transfers: &mut Transfers,
+    ) -> bool {
         let now = shared.now();
         while let Some(job) = self.jobs.pop_front() {
-            if let Some(rest) = self.step(job, &mut shared.store(), transfers, shared, now) {
+            if let Some(rest) = self.step(job, &mut shared.store(), transfers, shared, membership, now) {
                 self.jobs.push_front(rest);
             }
             if shared.now().mono.saturating_duration_since(now.mono) >= SLICE {
@@ -71,8 +77,14 @@ impl Backlog {
         store: &mut GossipStore,
         transfers: &mut Transfers,
         shared: &GossipShared,
+        membership: &MembershipShared,
         now: Now,
     ) -> Option<Job> {
+        // Peers broadcast nothing to a node that they do not know or accept yet.
+        let record_push_pull = |is_join: bool| match is_join || membership.awaits_name() {
+            true => shared.news.record_expected_push_pull(),
+            false => shared.news.record_push_pull(now.mono, membership.heartbeat_timeout, &shared.events),
+        };
         match job {
             Job::Messages { mut messages, _permit } => {
                 let bytes = messages.next()?;
@@ -85,8 +97,8 @@ impl Backlog {
                 match way {
                     _ if store.stats().changed == before => {}
                     Delivery::Broadcast => shared.news.record_broadcast(&shared.events),
-                    Delivery::Repair => shared.news.record_push_pull(false, &shared.events),
-                    Delivery::Beats => {}
+                    Delivery::Repair => record_push_pull(false),
+                    Delivery::Beats => shared.news.record_heartbeat(now.mono, &shared.events),
                 }
                 Some(Job::Messages { messages, _permit })
             }
@@ -98,7 +110,7 @@ impl Backlog {
                     return Some(Job::State { state, _permit });
                 }
                 if std::mem::take(&mut self.state_changed_store) {
-                    shared.news.record_push_pull(state.is_join(), &shared.events);
+                    record_push_pull(state.is_join());
                 }
                 None
             }

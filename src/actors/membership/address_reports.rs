@@ -1,4 +1,5 @@
 //! Reports advertised addresses that cannot be dialed, work only on the same host, or do not lead to this node.
+//! Also reports that the path to this node's address loses large messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,9 +16,6 @@ use crate::actors::membership::members::Members;
 /// Maximum members reported individually. A sender can announce any number of names.
 const MAX_REPORTED_MEMBERS: usize = 16;
 
-/// Lifetime of the `undialable_member` problem. The member repeats its address with every push/pull.
-const PROBLEM_TTL: Duration = Duration::from_secs(150);
-
 /// The members for which problems are currently raised.
 #[derive(Debug, Default)]
 pub(super) struct AddressReports {
@@ -26,9 +24,17 @@ pub(super) struct AddressReports {
 }
 
 impl AddressReports {
-    /// Reports an announcement that was rejected because of its address.
-    pub(super) fn undialable(&mut self, now: Instant, events: &EventHub, alive: &Alive, reason: &'static str) {
-        self.undialable.retain(|_, at| now.saturating_duration_since(*at) < PROBLEM_TTL);
+    /// Reports an announcement that was rejected because of its address. The member repeats it with every push/pull.
+    pub(super) fn undialable(
+        &mut self,
+        now: Instant,
+        heartbeat_timeout: Duration,
+        events: &EventHub,
+        alive: &Alive,
+        reason: &'static str,
+    ) {
+        let lasts = heartbeat_timeout.saturating_mul(2);
+        self.undialable.retain(|_, at| now.saturating_duration_since(*at) < lasts);
         let name = alive.node.to_string();
         if self.undialable.len() >= MAX_REPORTED_MEMBERS && !self.undialable.contains_key(&name) {
             return;
@@ -42,7 +48,7 @@ impl AddressReports {
              sees the others, but they do not see it. Set memberlist.advertise_addr on that member to an address \
              that the others can reach"
         );
-        events.raise_for(PROBLEM_TTL, ProblemCode::UndialableMember, &name, Severity::Warning, text);
+        events.raise_for(lasts, ProblemCode::UndialableMember, &name, Severity::Warning, text);
         self.undialable.insert(name, now);
     }
 
@@ -109,6 +115,14 @@ pub(super) fn report_unreachable(events: &EventHub, local: &LocalNode, members: 
     events.clear(ProblemCode::BroadcastsLost, local.name.as_str());
 }
 
+/// Reports that push/pulls time out although pings are answered.
+pub(super) fn report_large_messages_lost(events: &EventHub, local: &LocalNode, lasts: Duration) {
+    let text = "push/pulls keep timing out, although members answer pings. Large packets to or from this node are \
+         probably lost, so it misses updates, and running instances may look dead. Check the MTU of this node's \
+         network. If the network is only slow, raise memberlist.stream_timeout";
+    events.raise_for(lasts, ProblemCode::BroadcastsLost, &local.addr.to_string(), Severity::Warning, text);
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -163,7 +177,7 @@ mod tests {
                 meta: Bytes::new(),
                 vsn: Some(VSN),
             };
-            reports.undialable(Instant::now(), &events, &alive, "alive_address_unspecified");
+            reports.undialable(Instant::now(), Duration::from_secs(60), &events, &alive, "alive_address_unspecified");
         }
         assert_eq!(subjects(&events).len(), MAX_REPORTED_MEMBERS);
         let problems = events.current_problems();

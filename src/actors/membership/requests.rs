@@ -2,15 +2,15 @@
 
 use actix::{Context, Handler};
 use annulus_core::swim::MAX_APPLICATION_META;
-use annulus_core::swim::{ExchangeId, Input};
+use annulus_core::swim::{ExchangeId, Input, UnconfirmedLeave};
 use annulus_core::wire::Keyring;
 
 use super::{INBOUND, Membership};
 use crate::actors::membership::keys::{KeyChangeError, LabelCheck};
 use crate::actors::membership::metadata::MetaError;
 use crate::actors::protocol::{
-    ChangeKeys, CheckLabel, DropTransferred, GossipNow, JoinOutcome, JoinSeeds, LeaveCluster, Reconnect, SetMeta,
-    SetSeeds, StreamRequest,
+    ChangeKeys, CheckLabel, CheckLeave, DropTransferred, GossipNow, JoinOutcome, JoinSeeds, LeaveCluster, Reconnect,
+    SetMeta, SetSeeds, StreamRequest,
 };
 use crate::actors::supervision::ask::{Deferred, deferred};
 
@@ -72,6 +72,17 @@ impl Handler<LeaveCluster> for Membership {
         let (left, answer) = deferred();
         self.leaving.push(left);
         self.input(Input::Leave, ctx);
+        answer
+    }
+}
+
+impl Handler<CheckLeave> for Membership {
+    type Result = Deferred<Result<(), UnconfirmedLeave>>;
+
+    fn handle(&mut self, CheckLeave(terms): CheckLeave, ctx: &mut Context<Self>) -> Self::Result {
+        let (checked, answer) = deferred();
+        self.leave_check = Some(checked);
+        self.input(Input::CheckLeave(Box::new(terms)), ctx);
         answer
     }
 }

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use actix::{Actor, Addr, Context, Handler, Recipient};
 use annulus_core::backoff::Backoff;
@@ -27,6 +27,10 @@ use crate::transport::{ByteBudget, PacketQueue, Transport};
 pub(crate) struct MembershipShared {
     pub(crate) env: Env,
     pub(crate) config: SwimConfig,
+    /// When the node started.
+    pub(crate) started: Instant,
+    /// The shortest heartbeat timeout of the node's rings.
+    pub(crate) heartbeat_timeout: Duration,
     /// The current wire options. They supersede the startup options in `config`.
     pub(crate) wire: Arc<WireOptions>,
     pub(crate) local: LocalNode,
@@ -44,7 +48,7 @@ pub(crate) struct MembershipShared {
     pub(crate) fast_rejoin: AtomicBool,
     /// Whether the gossip store has values, which has the same effect.
     pub(crate) has_values: AtomicBool,
-    /// Whether peers still reserve this node's name for another address. Read by shard tables.
+    /// Whether peers still reserve this node's name for another address.
     pub(crate) awaits_name: AtomicBool,
     /// Whether an earlier process with this node's name may still be running. Read by shard tables.
     pub(crate) may_have_twin: AtomicBool,
@@ -135,6 +139,16 @@ pub(crate) enum JoinState {
 }
 
 impl MembershipShared {
+    /// Returns whether peers still reserve this node's name for another address, and so send it nothing.
+    pub(crate) fn awaits_name(&self) -> bool {
+        self.awaits_name.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the time is over for which the node's readiness waits for its name.
+    pub(crate) fn is_name_overdue(&self) -> bool {
+        self.env.instant().saturating_duration_since(self.started) >= self.heartbeat_timeout
+    }
+
     /// Returns the status of each seed.
     pub(crate) fn seed_status(&self) -> Vec<SeedStatus> {
         self.with_seed_context(|around| self.seed_tracker.list(self.env.instant(), around))

@@ -94,6 +94,8 @@ fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Membe
         rejected_peers: RejectedPeers::new(EventHub::default(), wire.clone()),
         wire,
         config,
+        started: Env::default().instant(),
+        heartbeat_timeout: Duration::from_secs(60),
         local_meta: Mutex::default(),
         needs_full_encoding: Arc::default(),
         fast_rejoin: false.into(),

@@ -71,7 +71,7 @@ fn read_ring(registry: &Registry, table: &Table, has_cluster: bool) -> RingView 
         (instance.id.clone(), Pulse { heartbeat: heartbeat.timestamp, healthy: heartbeat.fresh })
     });
     let membership = registry.primary_gossip().map(|(_, membership)| membership);
-    let awaits_name = membership.is_some_and(|one| one.awaits_name.load(Ordering::Acquire));
+    let awaits_name = membership.is_some_and(|one| one.awaits_name());
     // While the previous process may be running, the instance and its claim are not this node's.
     let is_second = awaits_name && membership.is_some_and(|one| one.may_have_twin.load(Ordering::Acquire));
     RingView {

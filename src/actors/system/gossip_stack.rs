@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{Addr, AsyncContext as _, Context};
 use annulus_core::backoff::Backoff;
@@ -34,7 +35,7 @@ use crate::actors::membership::seed_tracker::SeedTracker;
 use crate::actors::membership::shared::{JoinPolicy, JoinState, LocalMeta, MembershipShared, StoreRecipients};
 use crate::actors::transport::framing::GrafanaFraming;
 use crate::actors::transport::{TransportActor, TransportShared};
-use crate::config::{Config, Networks, StoreKind, TransportKind};
+use crate::config::{Config, Networks, RingConfig, StoreKind, TransportKind};
 use crate::env::Env;
 use crate::stores::read_only::ReadOnlyStore;
 use crate::task::watch;
@@ -208,6 +209,8 @@ pub(super) fn start_gossip(
     let membership_shared = Arc::new(MembershipShared {
         env: env.clone(),
         config: swim,
+        started: env.instant(),
+        heartbeat_timeout: heartbeat_timeout(config),
         wire,
         local: LocalNode { name, addr: advertised, meta: trailer.around(&meta) },
         local_meta: Mutex::new(LocalMeta { application: meta, trailer }),
@@ -281,11 +284,25 @@ fn keyring(config: &Config) -> Result<Keyring, StartError> {
     Keyring::new(keys).map_err(wrong)
 }
 
+/// Returns the shortest heartbeat timeout of the node's rings, or the default if it has none.
+fn heartbeat_timeout(config: &Config) -> Duration {
+    let shortest = config.rings.iter().map(|ring| ring.heartbeat_timeout).min();
+    shortest.unwrap_or_else(|| RingConfig::default().heartbeat_timeout)
+}
+
 /// Builds the membership core's settings from the configuration.
 pub(super) fn swim_config(config: &Config) -> Result<SwimConfig, StartError> {
     let memberlist = &config.memberlist;
     let label = |text: &str| Label::new(text.as_bytes()).unwrap_or_default();
+    let settings = memberlist.settings();
+    // A node that returns at a new address must be accepted within a heartbeat timeout. Detecting its crash may take
+    // the other half.
+    let longest_reclaim_time = heartbeat_timeout(config) / 2;
     Ok(SwimConfig {
+        dead_reclaim_time: match settings.dead_reclaim_time {
+            Duration::ZERO => longest_reclaim_time,
+            configured => configured.min(longest_reclaim_time),
+        },
         packet: PacketOptions {
             label: label(&memberlist.cluster_label),
             verify_label: !memberlist.cluster_label_verification_disabled,
@@ -304,15 +321,13 @@ pub(super) fn swim_config(config: &Config) -> Result<SwimConfig, StartError> {
         },
         allowed_networks: Networks::parse(&memberlist.cidrs_allowed)
             .map_err(|error| StartError::config("memberlist.cidrs_allowed", error.to_string()))?,
-        ..memberlist.settings()
+        ..settings
     })
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-
-    use std::time::Duration;
 
     use super::*;
     use crate::config::Profile;

@@ -1,14 +1,18 @@
 //! Graceful shutdown: leaves the rings, drains the mirror and leaves the gossip cluster, each with a timeout.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use actix::Addr;
+use annulus_core::ring::InstanceState;
+use annulus_core::swim::LeaveTerms;
+use annulus_core::wire::NodeName;
 use futures_util::future::OptionFuture;
 
 use super::{LeaveReport, System};
 use crate::actors::membership::Membership;
 use crate::actors::membership::shared::JoinState;
-use crate::actors::protocol::{Drain, GossipNow, LeaveCluster, Shutdown};
+use crate::actors::protocol::{CheckLeave, Drain, GossipNow, LeaveCluster, Shutdown};
 use crate::actors::supervision::ask::ask;
 use crate::config::StoreKind;
 
@@ -117,7 +121,6 @@ impl System {
     /// each failure.
     async fn leave_members(&self, membership: &Addr<Membership>) -> Vec<String> {
         let limit = self.config.memberlist.leave_timeout;
-        let sent = self.packets_sent();
         let updates = tokio::time::timeout(limit, self.updates_sent(membership));
         let held = tokio::time::timeout(limit, OptionFuture::from(self.held_values.as_ref().map(|held| held.check())));
         let (updates, _, mut unfinished) = tokio::join!(updates, held, self.hand_over_values(limit));
@@ -133,8 +136,11 @@ impl System {
         };
         // The membership core also times out after `limit`, and gives a more precise result. Wait one second longer, so
         // that the core times out first.
-        if !matches!(tokio::time::timeout(limit + Duration::from_secs(1), left).await, Ok(true)) {
-            unfinished.push("gossip: the leave message was not delivered".to_owned());
+        let deadline = tokio::time::Instant::now() + limit;
+        let checked = async { if left.await { Some(self.check_leave(deadline).await) } else { None } };
+        match tokio::time::timeout_at(deadline + Duration::from_secs(1), checked).await {
+            Ok(Some(failure)) => unfinished.extend(failure),
+            Ok(None) | Err(_) => unfinished.push("gossip: the leave message was not delivered".to_owned()),
         }
         // The transport has the packets, but over TCP they may not have been sent yet.
         if let Some(gossip) = &self.gossip
@@ -142,31 +148,40 @@ impl System {
         {
             unfinished.push("gossip: packets were still waiting to be sent".to_owned());
         }
-        unfinished.extend(self.unsent_leave_error(sent));
         unfinished
     }
 
-    /// Returns an error text if the leave message could not be sent: there are live peers, but the transport has sent
-    /// no packet. `sent` is the transport's count of sent packets before leaving. The membership core cannot detect
-    /// this failure, because it counts only the packets that it passes to the transport.
-    fn unsent_leave_error(&self, sent: u64) -> Option<String> {
-        let members = self.members.load();
-        let others = members.list.iter().filter(|one| one.is_live() && one.name.as_str() != self.gossip_name()).count();
-        let counters = self.gossip.as_ref()?.transport.transport.counters().snapshot();
-        // A custom transport may not update its counters. If both are zero, assume so and report no error.
-        let counts = counters.packets_out > 0 || counters.packet_errors > 0;
-        (others > 0 && counts && counters.packets_out == sent).then(|| {
-            format!(
-                "gossip: the leave message could not be sent to any of the {others} other live members. They will \
-                 list this node as alive until they detect that it is gone. Check whether this host blocks outgoing \
-                 packets"
-            )
-        })
-    }
-
-    /// Returns the number of packets that the transport has sent.
-    fn packets_sent(&self) -> u64 {
-        self.gossip.as_ref().map_or(0, |gossip| gossip.transport.transport.counters().snapshot().packets_out)
+    /// Checks that the members that stay have the leave, unless they read it from a central store. Returns a
+    /// description of the failure, if any.
+    async fn check_leave(&self, deadline: tokio::time::Instant) -> Option<String> {
+        let gossip = self.gossip.as_ref().filter(|_| self.primary_catch_up().is_some())?;
+        let mut terms = LeaveTerms {
+            deadline: deadline.into_std(),
+            heartbeat_timeout: gossip.shared.heartbeat_timeout,
+            registered: BTreeSet::new(),
+            removed: BTreeSet::new(),
+        };
+        // During a migration, instances that are not members get the leave from the other store.
+        let is_mirroring = self.mirror.as_ref().is_some_and(|mirror| mirror.views.borrow().mirror_enabled);
+        for ring in &self.rings {
+            let snapshot = ring.shared.snapshot.load();
+            for (id, instance) in snapshot.desc().instances.iter().filter(|(id, _)| ***id != *self.config.node.id) {
+                if instance.state.is_left() {
+                    terms.removed.insert(NodeName::from(&**id));
+                } else if instance.state != InstanceState::Leaving && !is_mirroring {
+                    terms.registered.insert(NodeName::from(&**id));
+                }
+            }
+        }
+        let reason = match ask(gossip.membership.clone(), u32::MAX, || CheckLeave(terms.clone())).await {
+            Ok(checked) => checked.err()?.to_string(),
+            Err(_) => "the membership actor has stopped".to_owned(),
+        };
+        Some(format!(
+            "gossip: the leave is not confirmed: {reason}. If other nodes are running and still list {}, remove it \
+             there with `annulus ring forget`",
+            self.config.node.id
+        ))
     }
 
     /// Waits until no local updates are queued or no other member is live.

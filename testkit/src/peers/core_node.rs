@@ -387,6 +387,9 @@ impl Driver {
                 | Output::Contacted { .. }
                 | Output::PacketRejected { .. }
                 | Output::Twin { .. }
+                | Output::LeaveChecked(_)
+                | Output::LargeMessagesLost { .. }
+                | Output::LargeMessagesArrive
                 | Output::Undialable { .. } => {}
             }
         }

@@ -134,6 +134,8 @@ pub enum Suspect {
     Store,
     /// This node's advertised address, at which peers cannot reach it.
     OwnAddress,
+    /// This node's network, which loses updates.
+    OwnNetwork,
     /// This node's seeds, because the ring is in gossip and the node knows no other member.
     Seeds,
     /// The etcd endpoints, which belong to different clusters.

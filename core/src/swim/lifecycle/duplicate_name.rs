@@ -3,6 +3,8 @@
 //! If there is a twin, the response to a join lists this node's name with the twin's address. The response looks the
 //! same if this node crashed and restarted at a new address. To tell the two apart, the node pings the listed address.
 //! Only a running twin responds.
+//!
+//! A twin that appears later is pinged too, so that the conflict is reported for as long as that process runs.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -35,6 +37,8 @@ struct Check {
     ping: Ping,
     /// When the check ends unless an ack arrives.
     until: Instant,
+    /// Whether the twin had the name first.
+    is_earlier: bool,
 }
 
 impl Twin {
@@ -43,8 +47,9 @@ impl Twin {
         Self { starting_until: Some(now + STARTUP_PERIOD), check: None }
     }
 
-    pub(crate) const fn may_be_running(&self) -> bool {
-        self.check.is_some()
+    /// Returns whether a twin that had the name first may be running.
+    pub(crate) fn may_be_running(&self) -> bool {
+        self.check.as_ref().is_some_and(|check| check.is_earlier)
     }
 
     /// Handles the member list in a peer's push/pull request. If the twin first appears in such a request, this node
@@ -67,10 +72,21 @@ impl Twin {
             return;
         }
         self.starting_until = None;
+        shared.effects.push(Output::Twin { addr, running: true });
+        self.begin(now, addr, true, shared);
+    }
+
+    /// Handles the report that another address has announced this node's name.
+    pub(crate) fn reported(&mut self, now: Instant, addr: SocketAddr, shared: &mut Shared) {
+        if self.check.is_none() {
+            self.begin(now, addr, false, shared);
+        }
+    }
+
+    fn begin(&mut self, now: Instant, addr: SocketAddr, is_earlier: bool, shared: &mut Shared) {
         let seq_no = shared.effects.next_seq_no();
         let ping = Ping { seq_no, node: shared.local.name.clone(), source: shared.source() };
-        self.check = Some(Check { addr, ping, until: now + FIRST_ACK_TIMEOUT });
-        shared.effects.push(Output::Twin { addr, running: true });
+        self.check = Some(Check { addr, ping, until: now + FIRST_ACK_TIMEOUT, is_earlier });
         self.due(now, shared);
     }
 

@@ -7,6 +7,7 @@
 //!   push/pull with the peers that reserved the name until they accept it. Other responses prove nothing, because a
 //!   peer that joined after the crash may never have known the old address. Peers do not forward a rejected
 //!   announcement, so the node also sends its own to each of them, as a [claim](crate::swim::rules::claims) to the name.
+//!   Every node does this, because it is not ready meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -52,7 +53,9 @@ pub(crate) fn ack_payload(ping: &Ping, shared: &Shared) -> Bytes {
 
 #[derive(Debug, Default)]
 pub(crate) struct FastRejoin {
-    /// The timer of the next round, or `None` while disabled.
+    /// Whether the seeds are pinged.
+    is_enabled: bool,
+    /// The timer of the next round, or `None` if a round would do nothing.
     timer: Option<TimerId>,
     /// The unanswered pings of this round, by sequence number.
     pings: BTreeMap<u32, SocketAddr>,
@@ -71,7 +74,15 @@ impl FastRejoin {
         if let Some(timer) = self.timer.take() {
             shared.effects.timers.cancel(timer);
         }
-        self.timer = enabled.then(|| shared.effects.timers.schedule(now, Timer::FastRejoin));
+        self.is_enabled = enabled;
+        self.schedule(now, shared);
+    }
+
+    /// Schedules a round, unless one is scheduled or it would do nothing.
+    fn schedule(&mut self, at: Instant, shared: &mut Shared) {
+        if self.timer.is_none() && (self.is_enabled || self.awaits_name(shared)) {
+            self.timer = Some(shared.effects.timers.schedule(at, Timer::FastRejoin));
+        }
     }
 
     pub(crate) fn awaits_name(&self, shared: &Shared) -> bool {
@@ -81,11 +92,12 @@ impl FastRejoin {
     /// Handles [`Timer::FastRejoin`]. Returns the peer for a push/pull to obtain this node's name, if one is due.
     pub(crate) fn due(&mut self, now: Instant, seeds: &[SocketAddr], shared: &mut Shared) -> Option<SocketAddr> {
         self.pings.clear();
+        self.timer = None;
         if shared.is_leaving {
             return None;
         }
-        self.timer = Some(shared.effects.timers.schedule(now + INTERVAL, Timer::FastRejoin));
-        if !shared.config.rejoin_interval.is_zero() {
+        self.schedule(now + INTERVAL, shared);
+        if self.is_enabled && !shared.config.rejoin_interval.is_zero() {
             self.ping_seeds(seeds, shared);
         }
         if !self.awaits_name(shared) {
@@ -127,16 +139,16 @@ impl FastRejoin {
         (count.is_power_of_two() && !shared.is_leaving).then_some(seed)
     }
 
-    /// Announces this node to every peer if its name is reserved. Call this after merging a response.
-    pub(crate) fn claim_name(&mut self, shared: &mut Shared) {
-        if self.claims >= MAX_CLAIMS || shared.is_leaving || !self.awaits_name(shared) {
+    /// Starts the rounds and announces this node to every peer, if its name is reserved. Call this after merging a
+    /// response.
+    pub(crate) fn claim_name(&mut self, now: Instant, shared: &mut Shared) {
+        if shared.is_leaving || !self.awaits_name(shared) {
             return;
         }
-        let Some(own) = shared.members.get(&shared.local.name) else { return };
-        let announcement = Message::Alive(own.to_alive());
-        self.claims += 1;
-        for peer in live_peers(shared) {
-            shared.send(peer, &announcement);
+        self.schedule(now + INTERVAL, shared);
+        if self.claims < MAX_CLAIMS {
+            self.claims += 1;
+            announce_to_all(shared);
         }
     }
 
@@ -155,11 +167,23 @@ impl FastRejoin {
         if reserved && self.reserved_by.len() < MAX_RESERVING_PEERS {
             self.reserved_by.push(from);
         }
-        if !reserved && self.reserved_by.len() < before && self.timer.is_some() {
+        if !reserved && self.reserved_by.len() < before && !shared.is_leaving {
             self.rounds_waited = 0;
             // Peers release the name at slightly different times, so some have rejected the earlier announcements.
             shared.announce();
+            if self.reserved_by.is_empty() {
+                announce_to_all(shared);
+            }
         }
+    }
+}
+
+/// Sends this node's announcement directly to every live peer.
+fn announce_to_all(shared: &mut Shared) {
+    let Some(own) = shared.members.get(&shared.local.name) else { return };
+    let announcement = Message::Alive(own.to_alive());
+    for peer in live_peers(shared) {
+        shared.send(peer, &announcement);
     }
 }
 

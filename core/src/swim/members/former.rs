@@ -28,6 +28,10 @@ impl FormerMembers {
         self.0.push_back(Arc::clone(member));
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Member>> {
+        self.0.iter()
+    }
+
     pub(super) fn get(&self, name: &NodeName) -> Option<&Arc<Member>> {
         self.0.iter().find(|member| member.name == *name)
     }

@@ -63,6 +63,11 @@ impl MemberTable {
         self.members.iter()
     }
 
+    /// Returns the members, and then the dead and left ones that were recently removed from the table.
+    pub(crate) fn with_former(&self) -> impl Iterator<Item = &Arc<Member>> {
+        self.iter().chain(self.former.iter())
+    }
+
     pub(crate) fn at(&self, position: usize) -> Option<&Arc<Member>> {
         self.members.get(position)
     }

@@ -15,7 +15,9 @@ fn seeds_get_one_packet_per_round_unless_rejoining_is_off() {
         let now = Now::read();
         let mut shared = shared(now, 3);
         shared.config.rejoin_interval = Duration::from_secs(interval);
-        assert_eq!(FastRejoin::default().due(now.mono, &[1, 2, 8].map(addr), &mut shared), None);
+        let mut fast_rejoin = FastRejoin::default();
+        fast_rejoin.set_enabled(now.mono, true, &mut shared);
+        assert_eq!(fast_rejoin.due(now.mono, &[1, 2, 8].map(addr), &mut shared), None);
         let sent = outputs(&mut shared);
         assert_eq!(sent.len(), packets);
         assert!(sent.iter().all(|output| matches!(output, Output::SendPacket { .. })));
@@ -41,7 +43,6 @@ fn successor_on_another_address_waits_until_peers_accept_it() {
     net.nodes[2].up = false;
     let successor = net.add("n2", 7999, &SwimConfig::lan());
     let seeds = vec![net.nodes[0].addr];
-    net.input(successor, Input::SetFastRejoin(true));
     net.input(successor, Input::Join { id: 1, seeds });
     net.run(Duration::from_secs(10));
     assert!(net.nodes[successor].swim.awaits_name());

@@ -16,8 +16,8 @@ use rand::{RngExt, SeedableRng};
 
 use crate::clock::Now;
 use crate::swim::{
-    Contact, ContactError, ExchangeId, Input, LocalNode, Member, MemberEvent, Output, Place, Swim, SwimConfig,
-    UserBroadcast,
+    Contact, ContactError, ContactErrorKind, ExchangeId, Input, LocalNode, Member, MemberEvent, Output, Place, Swim,
+    SwimConfig, UnconfirmedLeave, UserBroadcast,
 };
 use crate::wire::message::{MemberState, NodeName};
 use crate::wire::{Keyring, PacketOptions, StreamDecoder, StreamSide};
@@ -41,11 +41,16 @@ pub(super) struct Node {
     pub(super) mute: bool,
     /// Whether all packets to and from the node are lost. Its streams still work.
     pub(super) no_packets: bool,
+    /// A stream that carries a longer message to the node times out.
+    pub(super) largest_stream: usize,
+    /// When the node's report of lost large messages expires, unless the node has ended it.
+    pub(super) stalls_until: Option<Instant>,
     pub(super) events: Vec<(Duration, MemberEvent)>,
     pub(super) heard: BTreeSet<Bytes>,
     pub(super) states: Vec<(Bytes, bool)>,
     pub(super) joins: Vec<(u64, usize, Vec<String>)>,
     pub(super) leaves: usize,
+    pub(super) leave_check: Option<Result<(), UnconfirmedLeave>>,
     /// The unknown peers that the node contacted, with the outcomes.
     pub(super) contacts: Vec<(SocketAddr, Contact)>,
     /// The senders of packets that were rejected for their label or key.
@@ -63,7 +68,7 @@ enum Delivery {
     Packet { to: SocketAddr, from: usize, bytes: Bytes },
     Request { to: SocketAddr, from: usize, exchange: ExchangeId, bytes: Bytes },
     Reply { to: usize, exchange: ExchangeId, bytes: Option<Bytes> },
-    Failed { to: usize, exchange: ExchangeId, error: &'static str },
+    Failed { to: usize, exchange: ExchangeId, error: ContactError },
     UserState { of: usize, exchange: ExchangeId },
 }
 
@@ -135,11 +140,14 @@ impl Net {
             zone,
             mute: false,
             no_packets: false,
+            largest_stream: usize::MAX,
+            stalls_until: None,
             events: Vec::new(),
             heard: BTreeSet::new(),
             states: Vec::new(),
             joins: Vec::new(),
             leaves: 0,
+            leave_check: None,
             contacts: Vec::new(),
             strangers: Vec::new(),
             undialable: Vec::new(),
@@ -251,6 +259,12 @@ impl Net {
         self.next += 1;
     }
 
+    fn time_out(&mut self, dialer: usize, exchange: ExchangeId, after: Duration) {
+        let error = ContactError::new(ContactErrorKind::Timeout, "timed out");
+        self.queue.insert((self.now.mono + after, self.next), Delivery::Failed { to: dialer, exchange, error });
+        self.next += 1;
+    }
+
     fn at(&self, addr: SocketAddr) -> Option<usize> {
         self.nodes.iter().rposition(|node| node.up && node.addr == addr)
     }
@@ -301,17 +315,17 @@ impl Net {
                     (at, from, to, &bytes).hash(&mut self.trace);
                     self.nodes[from].streams_opened += 1;
                     let reachable = self.at(to).is_some_and(|to| self.reaches(from, to) && self.reaches(to, from));
-                    if reachable {
+                    if reachable && self.at(to).is_some_and(|to| bytes.len() <= self.nodes[to].largest_stream) {
                         self.send(Delivery::Request { to, from, exchange, bytes });
                     } else {
-                        let failed = Delivery::Failed { to: from, exchange, error: "timed out" };
-                        self.queue.insert((self.now.mono + timeout, self.next), failed);
-                        self.next += 1;
+                        self.time_out(from, exchange, timeout);
                     }
                 }
                 Output::RespondStream { exchange, bytes } => {
                     let (to, exchange) = self.inbound.remove(&exchange.0).expect("one response per request");
-                    if self.reaches(from, to) {
+                    if bytes.as_ref().is_some_and(|bytes| bytes.len() > self.nodes[to].largest_stream) {
+                        self.time_out(to, exchange, SwimConfig::lan().stream_timeout);
+                    } else if self.reaches(from, to) {
                         self.send(Delivery::Reply { to, exchange, bytes });
                     }
                 }
@@ -347,6 +361,9 @@ impl Net {
                 Output::PacketRejected { from: ip, .. } => self.nodes[from].strangers.push(ip),
                 Output::Undialable { alive, reason } => self.nodes[from].undialable.push((alive.node, reason)),
                 Output::LeaveDone => self.nodes[from].leaves += 1,
+                Output::LeaveChecked(result) => self.nodes[from].leave_check = Some(result),
+                Output::LargeMessagesLost { lasts } => self.nodes[from].stalls_until = Some(self.now.mono + lasts),
+                Output::LargeMessagesArrive => self.nodes[from].stalls_until = None,
                 Output::Twin { .. } => {}
             }
         }
@@ -364,7 +381,7 @@ impl Net {
             }
             Delivery::Request { to, from, exchange, bytes } => {
                 let Some(to) = self.at(to) else {
-                    return self.send(Delivery::Failed { to: from, exchange, error: "refused" });
+                    return self.send(Delivery::Failed { to: from, exchange, error: "refused".to_owned().into() });
                 };
                 let mut decoder = StreamDecoder::new(&self.nodes[to].packet, StreamSide::Accepted);
                 decoder.feed(&bytes).unwrap();
@@ -396,7 +413,7 @@ impl Net {
             }
             Delivery::Failed { to, exchange, error } => {
                 if self.nodes[to].up {
-                    self.input(to, Input::StreamReply { exchange, result: Err(error.to_owned().into()) });
+                    self.input(to, Input::StreamReply { exchange, result: Err(error) });
                 }
             }
         }

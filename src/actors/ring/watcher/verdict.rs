@@ -67,6 +67,8 @@ fn suspect(ring: &RingShared) -> Suspect {
     let has_peers = ring.members.as_ref().is_some_and(|members| members.load().has_live_peers());
     if ring.events.has_address_problem() {
         Suspect::OwnAddress
+    } else if ring.events.is_raised(ProblemCode::BroadcastsLost) {
+        Suspect::OwnNetwork
     } else if ring.source.is_gossip() && !has_peers {
         Suspect::Seeds
     } else if !ring.source.is_gossip() && ring.events.is_raised(ProblemCode::EtcdClustersDiffer) {

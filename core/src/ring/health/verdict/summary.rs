@@ -188,6 +188,9 @@ pub(super) fn problem(
         (RingFault::Degraded, _) | (_, [_, ..]) if suspect == Suspect::OwnAddress => {
             "The instances may be running. Fix this node's advertised address first".to_owned()
         }
+        (RingFault::Degraded, _) | (_, [_, ..]) if suspect == Suspect::OwnNetwork => {
+            "The instances may be running. This node misses updates, so check its network and the MTU first".to_owned()
+        }
         _ if suspect == Suspect::EtcdEndpoints => {
             "The instances may be running in another etcd cluster. Fix kv.etcd.endpoints first".to_owned()
         }

@@ -346,6 +346,15 @@ fn a_node_that_lost_its_address_does_not_advise_forgetting_its_peers() {
 }
 
 #[test]
+fn a_node_that_misses_updates_does_not_advise_forgetting_an_instance() {
+    let mut ring = Scenario::new(3, 3);
+    ring.kill(3, 70);
+    ring.monitor.set_suspect(Suspect::OwnNetwork);
+    let (_, text) = &ring.check().1[0];
+    assert!(text.contains("MTU") && !text.contains("forget"), "{text}");
+}
+
+#[test]
 fn the_store_is_suspected_only_if_several_instances_stop_together() {
     for (ages, is_suspected) in [(&[70][..], false), (&[70, 500], false), (&[55, 65, 500], true)] {
         let mut ring = Scenario::new(ages.len() as u64, 1);

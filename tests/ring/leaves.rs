@@ -1,0 +1,97 @@
+//! Checks that a leave is clean only if the fleet that stays has it, in virtual time.
+
+use std::time::Duration;
+
+use annulus::testing::{Cluster, MemoryBackend, RING};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn cluster(size: usize) -> Cluster {
+    Cluster::builder(size).configure(|_, config| config.rings[0].num_tokens = 4).start()
+}
+
+fn has_instance(cluster: &Cluster, observer: usize, number: usize) -> bool {
+    cluster.node(observer).ring(RING).unwrap().snapshot().instance(&format!("node-{number}")).is_some()
+}
+
+/// Stops these nodes at once, and checks that their leaves are clean and quick.
+fn leave_cleanly(cluster: &mut Cluster, numbers: &[usize]) {
+    let began = cluster.elapsed();
+    numbers.iter().for_each(|number| cluster.begin_leave(*number));
+    for number in numbers {
+        assert_eq!(cluster.leave(*number), [""; 0], "node-{number}");
+    }
+    let time = cluster.elapsed() - began;
+    assert!(time < 2 * SECOND, "{time:?}");
+}
+
+#[test]
+fn a_leave_behind_a_cut_is_not_clean_however_old_the_cut_is() {
+    let mut cluster = cluster(3);
+    for cut_for in [0, 15, 150] {
+        cluster.cut(&[2], &[0, 1]);
+        cluster.advance(cut_for * SECOND);
+        let report = cluster.leave(2).concat();
+        assert!(report.contains("only 0 of 2 members responded") && report.contains("ring forget"), "{report}");
+        assert!(has_instance(&cluster, 0, 2));
+        cluster.heal();
+        cluster.restart(2);
+        cluster.complete();
+    }
+    leave_cleanly(&mut cluster, &[2]);
+}
+
+#[test]
+fn nodes_behind_the_same_cut_do_not_confirm_each_other() {
+    for is_at_once in [true, false] {
+        let mut cluster = cluster(5);
+        cluster.cut(&[3, 4], &[0, 1, 2]);
+        if is_at_once {
+            cluster.begin_leave(4);
+        }
+        for number in [3, 4] {
+            let report = cluster.leave(number).concat();
+            assert!(report.contains("the leave is not confirmed"), "node-{number}: {report}");
+        }
+        leave_cleanly(&mut cluster, &[2]);
+    }
+}
+
+#[test]
+fn a_cut_that_heals_during_the_leave_leaves_no_instance_behind() {
+    let mut cluster = cluster(3);
+    for _ in 0..2 {
+        cluster.cut(&[2], &[0, 1]);
+        cluster.begin_leave(2);
+        cluster.advance(12 * SECOND);
+        cluster.heal();
+        leave_cleanly(&mut cluster, &[2]);
+        cluster.advance(3 * SECOND);
+        assert!(!has_instance(&cluster, 0, 2) && !has_instance(&cluster, 1, 2));
+        cluster.restart(2);
+        cluster.complete();
+    }
+}
+
+#[test]
+fn leaves_are_clean_after_a_crash_and_when_all_nodes_stop() {
+    let mut cluster = cluster(5);
+    cluster.kill(4);
+    leave_cleanly(&mut cluster, &[3]);
+    cluster.advance(20 * SECOND);
+    leave_cleanly(&mut cluster, &[2]);
+    cluster.run(cluster.node(0).ring(RING).unwrap().forget("node-4")).unwrap();
+    cluster.advance(SECOND);
+    leave_cleanly(&mut cluster, &[0, 1]);
+    cluster.restart(0);
+    cluster.complete();
+    leave_cleanly(&mut cluster, &[0]);
+}
+
+#[test]
+fn a_central_store_confirms_a_leave_behind_a_cut() {
+    let mut cluster = Cluster::builder(3).backend("central", MemoryBackend::default()).start();
+    cluster.cut(&[2], &[0, 1]);
+    leave_cleanly(&mut cluster, &[2]);
+    cluster.complete();
+}
