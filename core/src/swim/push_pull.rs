@@ -38,9 +38,6 @@ const NODE_BYTES: usize = 128;
 /// Bytes reserved for members that join while the application prepares its state.
 const HEADROOM_BYTES: usize = 64 << 10;
 
-/// How long a conflict over this node's name is assumed to last after it was last seen.
-const NAME_CONFLICT_TTL: Duration = Duration::from_secs(5 * 60);
-
 /// Minimum interval between exchanges triggered by the loss of the zone's bridge. Forged suspicions could otherwise
 /// trigger them at any rate.
 const BRIDGE_LOSS_INTERVAL: Duration = Duration::from_secs(10);
@@ -137,12 +134,15 @@ pub(super) struct PushPulls {
 }
 
 impl PushPulls {
-    /// Handles [`Timer::PushPull`] by starting the periodic exchange.
-    pub(super) fn interval_due(&mut self, now: Instant, due: Instant, shared: &mut Shared) {
+    /// Handles [`Timer::PushPull`] by starting the periodic exchange. `has_name` is false while messages to this node's
+    /// name may go to another address.
+    pub(super) fn interval_due(&mut self, now: Instant, due: Instant, has_name: bool, shared: &mut Shared) {
         let interval = push_pull_interval(shared.config.push_pull_interval, shared.members.len());
         shared.effects.timers.schedule_next(now, due, interval, Timer::PushPull);
+        // Compact comparisons are answered by name, so a node without its name needs the full state.
+        let purpose = if has_name { Purpose::Periodic } else { Purpose::Repair };
         // A bridge exchanges state with two members each time: one in another zone and one in its own.
-        self.begin_with_random(now, 1 + usize::from(shared.is_bridge()), Purpose::Periodic, shared);
+        self.begin_with_random(now, 1 + usize::from(shared.is_bridge()), purpose, shared);
     }
 
     /// Starts full state exchanges after the zone has lost its last bridge. The bridge may not have relayed its final
@@ -157,11 +157,8 @@ impl PushPulls {
     /// Begins to exchange state with up to `count` random members.
     pub(super) fn begin_with_random(&mut self, now: Instant, count: usize, purpose: Purpose, shared: &mut Shared) {
         let targets = shared.choose(Traffic::State, count, |m| m.state == MemberState::Alive);
-        // Compact comparisons are answered by node name, so do not use them while another node is using this node's
-        // name.
-        let has_name = shared.name_conflict_at.is_none_or(|at| now.saturating_duration_since(at) > NAME_CONFLICT_TTL);
         let is_compact = Trailer::of(&shared.local.meta).is_some_and(|own| own.compact);
-        let use_compact = purpose == Purpose::Periodic && is_compact && has_name;
+        let use_compact = purpose == Purpose::Periodic && is_compact;
         for member in targets {
             let Some(to) = member.socket_addr() else { continue };
             let exchange = self.open(now, to, purpose, shared);

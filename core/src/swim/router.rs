@@ -112,7 +112,10 @@ impl Swim {
             Timer::RelayEnd(seq_no) => self.responder.end_due(seq_no),
             Timer::Gossip => self.gossip_rounds.due(now, due, shared),
             Timer::EarlyGossip => self.early_rounds.due(now, shared),
-            Timer::PushPull => self.push_pulls.interval_due(now, due, shared),
+            Timer::PushPull => {
+                let has_name = !self.twin.is_checking() && !self.fast_rejoin.awaits_name(shared);
+                self.push_pulls.interval_due(now, due, has_name, shared);
+            }
             Timer::Rejoin => {
                 let targets = self.rejoin.due(now, due, shared);
                 self.contact(now, targets, Purpose::Rejoin);

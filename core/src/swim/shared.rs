@@ -30,9 +30,7 @@ pub(super) struct Shared {
     pub(super) is_leaving: bool,
     pub(super) members: MemberTable,
     pub(super) zones: Zones,
-    /// When another node last announced this node's name. Messages addressed to that name may go to the other node.
-    pub(super) name_conflict_at: Option<Instant>,
-    /// The address of that node, from the report of the conflict until the router has started to check it.
+    /// Another address that has just announced this node's name. The router takes it, and starts to check it.
     pub(super) reported_twin: Option<SocketAddr>,
     /// When a probe last got no direct ack in time.
     pub(super) ack_missed_at: Option<Instant>,
@@ -53,7 +51,6 @@ impl Shared {
             config,
             local,
             is_leaving: false,
-            name_conflict_at: None,
             reported_twin: None,
             ack_missed_at: None,
             members: MemberTable::new(&mut nonces),

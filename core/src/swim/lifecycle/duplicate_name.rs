@@ -47,6 +47,11 @@ impl Twin {
         Self { starting_until: Some(now + STARTUP_PERIOD), check: None }
     }
 
+    /// Returns whether any twin may be running.
+    pub(crate) const fn is_checking(&self) -> bool {
+        self.check.is_some()
+    }
+
     /// Returns whether a twin that had the name first may be running.
     pub(crate) fn may_be_running(&self) -> bool {
         self.check.as_ref().is_some_and(|check| check.is_earlier)

@@ -109,13 +109,11 @@ impl Announcements {
         }
         shared.effects.stats.refuse_message("alive_conflict");
         self.claims.record(now, known, &shared.members);
-        let is_reported = self.conflicts.is_due(now, &alive.node);
-        if shared.is_self(&alive.node) {
-            shared.name_conflict_at = Some(now);
-            let ip = alive.addr.to_ip().filter(|ip| is_reported && undialable(*ip, alive.port).is_none());
-            shared.reported_twin = ip.map(|ip| SocketAddr::new(ip, alive.port));
-        }
-        if is_reported {
+        if self.conflicts.is_due(now, &alive.node) {
+            if shared.is_self(&alive.node) {
+                let ip = alive.addr.to_ip().filter(|ip| undialable(*ip, alive.port).is_none());
+                shared.reported_twin = ip.map(|ip| SocketAddr::new(ip, alive.port));
+            }
             shared.effects.event(MemberEvent::Conflict { existing: Arc::clone(known), other: alive.clone() });
         }
         false

@@ -185,7 +185,7 @@ fn contact_outcomes_are_classified_and_rejected_senders_are_recorded() {
     net.run(secs(30));
     assert_eq!(
         kind(&net.nodes[mistyped].contacts.last().unwrap().1),
-        Some(ContactErrorKind::Other),
+        Some(ContactErrorKind::Timeout),
         "the peer is unreachable"
     );
     // A packet with another label is rejected, and its sender is reported.
