@@ -54,7 +54,9 @@ fn a_node_behind_a_small_mtu_names_it_and_does_not_advise_forgetting_a_newcomer(
             let problems = node.problems();
             assert!(problem(node, "broadcasts_lost").is_some_and(|lost| lost.text.contains("MTU")), "{problems:?}");
             assert!(problems.iter().all(|problem| !problem.text.contains("forget")), "{problems:?}");
-            assert_eq!(cluster.nodes().filter(|node| reports_loss(node)).count(), 1);
+            for other in cluster.nodes().filter(|other| other.id() != node.id()) {
+                assert_eq!(problem(other, "broadcasts_lost"), None, "{}", other.id());
+            }
             cluster.advance(5 * SECOND);
         }
         largest.store(usize::MAX, Ordering::Relaxed);

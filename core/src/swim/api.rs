@@ -217,8 +217,8 @@ pub enum Output {
         /// Why the address is undialable, as a counter label.
         reason: &'static str,
     },
-    /// Another process uses this node's name. Emitted at a join that lists it, each time that it responds to a ping, and
-    /// once more when it has stopped responding.
+    /// Another process uses this node's name. Emitted at a join that lists it, each time that it responds to a ping,
+    /// and once more when it has stopped responding.
     Twin {
         /// The other process's gossip address.
         addr: SocketAddr,

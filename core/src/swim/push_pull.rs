@@ -71,8 +71,8 @@ pub(super) enum Purpose {
     Rejoin,
     /// To discover the nodes that joined at the same time as this one.
     CatchUp,
-    /// To find out whether exchanges with all members stall.
-    PathCheck,
+    /// To find out whether exchanges with all members stall, in the round of attempts with this number.
+    PathCheck(u64),
     /// To deliver this node's leave and its last changes.
     Leave,
 }

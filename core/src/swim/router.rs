@@ -154,7 +154,7 @@ impl Swim {
             Timer::Twin => self.twin.due(now, shared),
             Timer::Leave => self.leave.timeout_due(shared),
             Timer::LeaveCheck => self.leave_check.due(now, shared),
-            Timer::PathCheck => self.push_pulls.begin_with_random(now, 1, Purpose::PathCheck, shared),
+            Timer::PathCheck => self.push_pulls.begin_with_random(now, 1, self.path_check.purpose(), shared),
         }
     }
 
@@ -332,7 +332,7 @@ impl Swim {
         }
         let is_ack = matches!(result, Ok(Some(StreamMessage::Ack(_))));
         if let attempts @ 1.. = self.path_check.stream_ended(now, exchange, is_ack, &mut self.shared) {
-            self.push_pulls.begin_with_random(now, attempts, Purpose::PathCheck, &mut self.shared);
+            self.push_pulls.begin_with_random(now, attempts, self.path_check.purpose(), &mut self.shared);
         }
         if self.probing.stream_reply(exchange, result.as_ref().ok().and_then(Option::as_ref)) {
             return;
@@ -466,7 +466,7 @@ impl Swim {
             }
             Purpose::CatchUp if has_failed => self.catch_up.schedule_push_pull(now, &mut self.shared),
             Purpose::Leave => self.leave_check.delivery_ended(to, contact == Contact::Answered),
-            Purpose::CatchUp | Purpose::Periodic | Purpose::Repair | Purpose::Rejoin | Purpose::PathCheck => {}
+            Purpose::CatchUp | Purpose::Periodic | Purpose::Repair | Purpose::Rejoin | Purpose::PathCheck(_) => {}
         }
     }
 

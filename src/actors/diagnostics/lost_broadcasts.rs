@@ -25,17 +25,45 @@ pub(crate) struct UpdateSources {
     own: String,
     broadcasts: AtomicU64,
     push_pulls: AtomicU64,
-    streak: Mutex<Option<Streak>>,
+    streaks: Mutex<Streaks>,
 }
 
-/// The push/pulls that have brought updates since one last arrived by broadcast.
-#[derive(Clone, Copy, Debug)]
+/// What a push/pull or a repair has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Repaired {
+    /// Only heartbeats. Their packets may merely have been slower.
+    Heartbeats,
+    Updates,
+}
+
+/// The push/pulls that have changed something since an update last arrived by broadcast.
+#[derive(Debug, Default)]
+struct Streaks {
+    /// Those that brought more than heartbeats.
+    with_updates: Streak,
+    /// Those that followed the last compact heartbeat.
+    since_heartbeat: Streak,
+}
+
+#[derive(Debug, Default)]
 struct Streak {
     count: u32,
-    /// How many of them followed the last compact heartbeat.
-    since_heartbeat: u32,
-    /// One heartbeat timeout after the last of them.
-    quiet_at: Instant,
+    /// One heartbeat timeout after the last push/pull.
+    quiet_at: Option<Instant>,
+}
+
+impl Streak {
+    /// Counts a push/pull, and returns whether the streak is long. It starts again after two heartbeat timeouts.
+    fn extend(&mut self, now: Instant, heartbeat_timeout: Duration) -> bool {
+        let continues = self.quiet_at.is_some_and(|quiet_at| now < quiet_at + heartbeat_timeout);
+        self.count = if continues { self.count.saturating_add(1) } else { 1 };
+        self.quiet_at = Some(now + heartbeat_timeout);
+        self.is_long()
+    }
+
+    const fn is_long(&self) -> bool {
+        self.count >= MAX_CONSECUTIVE_PUSH_PULLS
+    }
 }
 
 impl UpdateSources {
@@ -44,23 +72,24 @@ impl UpdateSources {
             own: own.to_owned(),
             broadcasts: AtomicU64::new(0),
             push_pulls: AtomicU64::new(0),
-            streak: Mutex::new(None),
+            streaks: Mutex::default(),
         }
     }
 
     /// Records that a peer's broadcast changed a local value.
     pub(crate) fn record_broadcast(&self, events: &EventHub) {
         self.broadcasts.fetch_add(1, Ordering::Relaxed);
-        self.end(&mut self.streak.lock(), events);
+        self.end(&mut self.streaks.lock(), events);
     }
 
     /// Records that a compact heartbeat changed a local value.
     pub(crate) fn record_heartbeat(&self, now: Instant, events: &EventHub) {
-        let mut current = self.streak.lock();
-        let Some(streak) = current.as_mut() else { return };
-        if std::mem::take(&mut streak.since_heartbeat) >= MAX_CONSECUTIVE_PUSH_PULLS || now >= streak.quiet_at {
-            self.end(&mut current, events);
+        let mut streaks = self.streaks.lock();
+        let is_quiet = streaks.with_updates.quiet_at.is_none_or(|quiet_at| now >= quiet_at);
+        if is_quiet || streaks.since_heartbeat.is_long() {
+            self.end(&mut streaks, events);
         }
+        streaks.since_heartbeat = Streak::default();
     }
 
     /// Records that a push/pull changed a local value that no peer can have broadcast to this node, as in a join.
@@ -68,15 +97,19 @@ impl UpdateSources {
         self.push_pulls.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Records that a push/pull or a repair brought a change whose broadcast this node has missed.
-    pub(crate) fn record_push_pull(&self, now: Instant, heartbeat_timeout: Duration, events: &EventHub) {
+    /// Records that a push/pull or a repair brought a change before its broadcast.
+    pub(crate) fn record_push_pull(
+        &self,
+        now: Instant,
+        repaired: Repaired,
+        heartbeat_timeout: Duration,
+        events: &EventHub,
+    ) {
         self.push_pulls.fetch_add(1, Ordering::Relaxed);
-        let mut current = self.streak.lock();
-        let earlier = current.filter(|streak| now < streak.quiet_at + heartbeat_timeout);
-        let count = earlier.map_or(0, |streak| streak.count).saturating_add(1);
-        let since_heartbeat = earlier.map_or(0, |streak| streak.since_heartbeat).saturating_add(1);
-        *current = Some(Streak { count, since_heartbeat, quiet_at: now + heartbeat_timeout });
-        if count < MAX_CONSECUTIVE_PUSH_PULLS || events.has_address_problem() {
+        let mut streaks = self.streaks.lock();
+        let loses_all = streaks.since_heartbeat.extend(now, heartbeat_timeout);
+        let loses_updates = repaired == Repaired::Updates && streaks.with_updates.extend(now, heartbeat_timeout);
+        if !(loses_all || loses_updates) || events.has_address_problem() {
             return;
         }
         let text = "this node gets updates only by push/pull; no broadcasts arrive. The node sees all changes late, \
@@ -87,8 +120,9 @@ impl UpdateSources {
         events.raise_for(lasts, ProblemCode::BroadcastsLost, &self.own, Severity::Warning, text);
     }
 
-    fn end(&self, streak: &mut Option<Streak>, events: &EventHub) {
-        if streak.take().is_some_and(|streak| streak.count >= MAX_CONSECUTIVE_PUSH_PULLS) {
+    fn end(&self, streaks: &mut Streaks, events: &EventHub) {
+        let ended = std::mem::take(streaks);
+        if ended.with_updates.is_long() || ended.since_heartbeat.is_long() {
             events.clear(ProblemCode::BroadcastsLost, &self.own);
         }
     }
@@ -117,13 +151,13 @@ mod tests {
         assert!(!is_told(), "updates from joins do not count");
         for _ in 0..3 {
             for _ in 0..MAX_CONSECUTIVE_PUSH_PULLS - 1 {
-                news.record_push_pull(now, TIMEOUT, &events);
+                news.record_push_pull(now, Repaired::Updates, TIMEOUT, &events);
             }
             assert!(!is_told());
             news.record_broadcast(&events);
         }
         for _ in 0..MAX_CONSECUTIVE_PUSH_PULLS {
-            news.record_push_pull(now, TIMEOUT, &events);
+            news.record_push_pull(now, Repaired::Updates, TIMEOUT, &events);
         }
         assert!(is_told());
         news.record_broadcast(&events);

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::shared::GossipShared;
+use crate::actors::diagnostics::lost_broadcasts::Repaired;
 use crate::actors::membership::shared::MembershipShared;
 use crate::transport::BytePermit;
 
@@ -38,12 +39,34 @@ pub(super) enum Job {
     LocalState { room: usize, ours: bool, pages: bool, encoded: Option<Arc<str>>, answer: oneshot::Sender<Bytes> },
 }
 
+/// The store's counts of changes.
+#[derive(Clone, Copy)]
+struct Changes {
+    all: u64,
+    heartbeats: u64,
+}
+
+impl Changes {
+    fn of(store: &GossipStore) -> Self {
+        Self { all: store.stats().changed, heartbeats: store.stats().changed_heartbeats }
+    }
+
+    /// Returns the kind of the changes since `before`, if there are any.
+    fn since(self, before: Self) -> Option<Repaired> {
+        match self.all - before.all {
+            0 => None,
+            count if count <= self.heartbeats - before.heartbeats => Some(Repaired::Heartbeats),
+            _ => Some(Repaired::Updates),
+        }
+    }
+}
+
 /// Unfinished jobs, in order of arrival.
 #[derive(Default)]
 pub(super) struct Backlog {
     jobs: VecDeque<Job>,
-    /// Whether the peer state being merged has changed anything so far.
-    state_changed_store: bool,
+    /// What the peer state being merged has changed so far.
+    state_change: Option<Repaired>,
 }
 
 impl Backlog {
@@ -81,9 +104,9 @@ impl Backlog {
         now: Now,
     ) -> Option<Job> {
         // Peers broadcast nothing to a node that they do not know or accept yet.
-        let record_push_pull = |is_join: bool| match is_join || membership.awaits_name() {
+        let record_push_pull = |repaired: Repaired, is_join: bool| match is_join || membership.awaits_name() {
             true => shared.news.record_expected_push_pull(),
-            false => shared.news.record_push_pull(now.mono, membership.heartbeat_timeout, &shared.events),
+            false => shared.news.record_push_pull(now.mono, repaired, membership.heartbeat_timeout, &shared.events),
         };
         match job {
             Job::Messages { mut messages, _permit } => {
@@ -91,26 +114,26 @@ impl Backlog {
                 if transfers.intercept(now, store, &bytes) {
                     return Some(Job::Messages { messages, _permit });
                 }
-                let before = store.stats().changed;
+                let before = Changes::of(store);
                 let way = Delivery::of(&bytes);
                 store.handle(now, Input::UserMessage(bytes));
-                match way {
-                    _ if store.stats().changed == before => {}
-                    Delivery::Broadcast => shared.news.record_broadcast(&shared.events),
-                    Delivery::Repair => record_push_pull(false),
-                    Delivery::Beats => shared.news.record_heartbeat(now.mono, &shared.events),
+                match (way, Changes::of(store).since(before)) {
+                    (_, None) => {}
+                    (Delivery::Broadcast, _) => shared.news.record_broadcast(&shared.events),
+                    (Delivery::Repair, Some(repaired)) => record_push_pull(repaired, false),
+                    (Delivery::Beats, _) => shared.news.record_heartbeat(now.mono, &shared.events),
                 }
                 Some(Job::Messages { messages, _permit })
             }
             Job::State { mut state, _permit } => {
-                let before = store.stats().changed;
+                let before = Changes::of(store);
                 let has_more = store.merge_next(now, &mut state);
-                self.state_changed_store |= store.stats().changed != before;
+                self.state_change = self.state_change.max(Changes::of(store).since(before));
                 if has_more {
                     return Some(Job::State { state, _permit });
                 }
-                if std::mem::take(&mut self.state_changed_store) {
-                    record_push_pull(state.is_join());
+                if let Some(repaired) = self.state_change.take() {
+                    record_push_pull(repaired, state.is_join());
                 }
                 None
             }

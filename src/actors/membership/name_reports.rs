@@ -54,8 +54,8 @@ pub(super) fn checked(shared: &MembershipShared, address: SocketAddr, may_be_run
     }
 }
 
-/// Raises `name_taken` because the node at the address `theirs` uses this node's name. The problem blocks readiness only
-/// if the other node had the name first.
+/// Raises `name_taken` because the node at the address `theirs` uses this node's name. The problem blocks readiness
+/// only if the other node had the name first.
 fn raise(shared: &MembershipShared, theirs: &str) {
     let severity = if has_earlier_twin(shared) { Severity::NotReady } else { Severity::Warning };
     let text = format!(

@@ -216,6 +216,8 @@ pub struct LeftOut {
 pub struct GossipStats {
     /// Value changes published to watchers, local or remote.
     pub changed: u64,
+    /// The changes that consisted only of heartbeats.
+    pub changed_heartbeats: u64,
     /// User messages received.
     pub received: u64,
     /// Bytes of user messages received.

@@ -67,7 +67,9 @@ impl CatchUp {
         let other_joins = match purpose {
             Purpose::Join(_) => self.joins,
             Purpose::CatchUp => self.joins.saturating_sub(1),
-            Purpose::Periodic | Purpose::Repair | Purpose::Rejoin | Purpose::PathCheck | Purpose::Leave => return true,
+            Purpose::Periodic | Purpose::Repair | Purpose::Rejoin | Purpose::PathCheck(_) | Purpose::Leave => {
+                return true;
+            }
         };
         other_joins > 0 || self.is_host
     }

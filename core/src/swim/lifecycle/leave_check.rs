@@ -38,8 +38,8 @@ const MAX_DELIVERIES: usize = 3;
 /// Maximum members or instances named in an error.
 const MAX_NAMED: usize = 3;
 
-/// The facts that a check of the leave needs from outside the member table. An instance belongs to the member whose name
-/// is its id.
+/// The facts that a check of the leave needs from outside the member table. An instance belongs to the member whose
+/// name is its id.
 #[derive(Clone, Debug)]
 pub struct LeaveTerms {
     /// When the check fails.

@@ -28,14 +28,24 @@ pub(crate) struct PathCheck {
     /// When the last stall is forgotten, unless a push/pull succeeds earlier.
     suspected_until: Option<Instant>,
     retry: Option<TimerId>,
+    /// Increases with each stall and each success, which make the earlier attempts obsolete.
+    round: u64,
 }
 
 impl PathCheck {
+    /// Returns the purpose of a push/pull that this check requests now.
+    pub(crate) const fn purpose(&self) -> Purpose {
+        Purpose::PathCheck(self.round)
+    }
+
     /// Handles the timeout of a push/pull by pinging its member.
     pub(crate) fn timed_out(&mut self, now: Instant, dialed: DialedPushPull, shared: &mut Shared) {
-        // Another push/pull may have begun before the first stall, and then has the same cause. An attempt of this
-        // check is obsolete once another has succeeded.
-        if self.is_suspected(now) != (dialed.purpose == Purpose::PathCheck) || shared.is_leaving {
+        let counts = match dialed.purpose {
+            Purpose::PathCheck(round) => round == self.round,
+            // It may have begun before the last stall, and then has the same cause.
+            _ => !self.is_suspected(now),
+        };
+        if !counts || shared.is_leaving {
             return;
         }
         let member = shared.members.iter().find(|member| member.is_live() && member.socket_addr() == Some(dialed.to));
@@ -81,8 +91,9 @@ impl PathCheck {
     }
 
     fn reset(&mut self, shared: &mut Shared) {
-        if let Some(retry) = std::mem::take(self).retry {
+        if let Some(retry) = self.retry {
             shared.effects.timers.cancel(retry);
         }
+        *self = Self { round: self.round.wrapping_add(1), ..Self::default() };
     }
 }

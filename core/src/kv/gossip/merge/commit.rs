@@ -159,6 +159,7 @@ impl GossipStore {
             Some(beats) => self.digests.record_beats(beats),
             None => self.repair().compare_soon(now.mono),
         }
+        self.stats.changed_heartbeats += u64::from(beats.is_some());
         if !origin.is_quiet && self.recorder().is_enabled() {
             let way = if is_compact { MessageWay::Heartbeats } else { MessageWay::Broadcast };
             self.recorder().record(now, Direction::Sent, way, &wire, &change.content(), version);
