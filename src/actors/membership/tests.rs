@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
-use std::time::Instant;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use annulus_core::backoff::Backoff;
 use annulus_core::clock::Now;
