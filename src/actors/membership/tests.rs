@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
-use std::time::Instant;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use annulus_core::backoff::Backoff;
 use annulus_core::clock::Now;
@@ -94,6 +95,8 @@ fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Membe
         rejected_peers: RejectedPeers::new(EventHub::default(), wire.clone()),
         wire,
         config,
+        started: Env::default().instant(),
+        heartbeat_timeout: Duration::from_secs(60),
         local_meta: Mutex::default(),
         needs_full_encoding: Arc::default(),
         fast_rejoin: false.into(),
