@@ -42,30 +42,6 @@ fn reports_loss(node: &Node) -> bool {
 }
 
 #[test]
-fn a_node_behind_a_small_mtu_names_it_and_does_not_advise_forgetting_a_newcomer() {
-    let largest = unlimited();
-    let mut cluster = cluster(&largest, &largest);
-    for _ in 0..2 {
-        largest.store(1300, Ordering::Relaxed);
-        cluster.add();
-        let node = cluster.node(2);
-        cluster.advance(45 * SECOND);
-        for _ in 0..20 {
-            let problems = node.problems();
-            assert!(problem(node, "broadcasts_lost").is_some_and(|lost| lost.text.contains("MTU")), "{problems:?}");
-            assert!(problems.iter().all(|problem| !problem.text.contains("forget")), "{problems:?}");
-            for other in cluster.nodes().filter(|other| other.id() != node.id()) {
-                assert_eq!(problem(other, "broadcasts_lost"), None, "{}", other.id());
-            }
-            cluster.advance(5 * SECOND);
-        }
-        largest.store(usize::MAX, Ordering::Relaxed);
-        cluster.advance(30 * SECOND);
-        assert!(cluster.nodes().all(|node| node.problems().is_empty()), "{:?}", node.problems());
-    }
-}
-
-#[test]
 fn lost_broadcasts_are_forgotten_in_a_fleet_that_sends_only_heartbeats() {
     for (limit, lingers) in [(0, 20 * SECOND), (200, HEARTBEAT_TIMEOUT + 20 * SECOND)] {
         let largest = unlimited();
@@ -86,6 +62,34 @@ fn lost_broadcasts_are_forgotten_in_a_fleet_that_sends_only_heartbeats() {
             largest.store(usize::MAX, Ordering::Relaxed);
             cluster.advance(lingers);
             assert!(!reports_loss(cluster.node(2)), "packets of up to {limit} bytes");
+        }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_node_behind_a_small_mtu_names_it_and_does_not_advise_forgetting_a_newcomer() {
+        let largest = unlimited();
+        let mut cluster = cluster(&largest, &largest);
+        for _ in 0..2 {
+            largest.store(1300, Ordering::Relaxed);
+            cluster.add();
+            let node = cluster.node(2);
+            cluster.advance(45 * SECOND);
+            for _ in 0..20 {
+                let problems = node.problems();
+                assert!(problem(node, "broadcasts_lost").is_some_and(|lost| lost.text.contains("MTU")), "{problems:?}");
+                assert!(problems.iter().all(|problem| !problem.text.contains("forget")), "{problems:?}");
+                for other in cluster.nodes().filter(|other| other.id() != node.id()) {
+                    assert_eq!(problem(other, "broadcasts_lost"), None, "{}", other.id());
+                }
+                cluster.advance(5 * SECOND);
+            }
+            largest.store(usize::MAX, Ordering::Relaxed);
+            cluster.advance(30 * SECOND);
+            assert!(cluster.nodes().all(|node| node.problems().is_empty()), "{:?}", node.problems());
         }
     }
 }

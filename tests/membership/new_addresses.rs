@@ -68,7 +68,7 @@ fn a_node_at_a_new_address_is_ready_once_it_can_confirm_writes() {
 }
 
 #[test]
-fn a_node_waits_one_heartbeat_timeout_for_slower_peers_and_then_reports_them() {
+fn a_node_waits_one_heartbeat_timeout_for_its_peers_and_then_reports_them() {
     let mut cluster = cluster(Some(50 * SECOND), 100 * SECOND);
     assert!(replace(&mut cluster) <= HEARTBEAT_TIMEOUT + SECOND);
     cluster.advance(2 * SECOND);
