@@ -311,7 +311,7 @@ problem_codes! {
             can be forgotten automatically. Its entry is neither gossiped nor copied to the secondary store. **Mimir, \
             Loki and Tempo count the instance as healthy until it is forgotten.** Also reported for such a \
             [timestamp in a partition ring](reference/timers.md#wrong-clocks-in-partition-rings). For an entry that \
-            gossip rejects, the problem clears at most two minutes after the last rejection.",
+            gossip rejects, the problem clears three push/pull intervals after the last rejection.",
         remedy: "Correct that node's clock. If the node is dead, run `annulus ring forget RING ID`. For a partition \
             ring, follow the message.",
         alert: "AnnulusClockSkew",
@@ -365,8 +365,8 @@ problem_codes! {
     KeyDatedAhead = "key_dated_ahead" {
         explanation: "A key was created or deleted by a node whose clock was over 30 minutes ahead. Later changes to \
             the key are not lost, because they get even later timestamps.",
-        remedy: "Compare the nodes' clocks. The problem clears 90 seconds after the key's timestamp was last seen in \
-            the future.",
+        remedy: "Compare the nodes' clocks. The problem clears three push/pull intervals after the key's timestamp \
+            was last seen in the future.",
         alert: "AnnulusClockSkew",
     }
     KeysHidden = "keys_hidden" {

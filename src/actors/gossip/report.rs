@@ -2,33 +2,31 @@
 
 use std::time::Duration;
 
+use annulus_core::kv::gossip::GossipConfig;
+
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 
-/// Lifetime of the `future_heartbeat` problem. The core reports rejections once a minute.
-const FUTURE_HEARTBEAT_TTL: Duration = Duration::from_secs(120);
-
-/// Lifetime of the `key_dated_ahead` problem: three default push/pull intervals.
-const FUTURE_KEY_TTL: Duration = Duration::from_secs(90);
+/// Minimum lifetime of a problem about a future timestamp. The core reports one every ten seconds.
+const MIN_FUTURE_TTL: Duration = Duration::from_secs(30);
 
 /// Lifetime of the `gossip_store_full` problem: three default push/pull intervals.
 const STORE_FULL_TTL: Duration = Duration::from_secs(90);
 
+/// Returns the lifetime of a problem about a future timestamp. A peer that still has it sends it with each push/pull.
+fn future_ttl(config: &GossipConfig) -> Duration {
+    config.push_pull_interval.saturating_mul(3).max(MIN_FUTURE_TTL)
+}
+
 /// Reports that an entry was rejected because its timestamp is in the future.
-pub(super) fn refused(events: &EventHub, key: &str, id: &str) {
+pub(super) fn refused(events: &EventHub, config: &GossipConfig, key: &str, id: &str) {
     let text = format!(
         "entry {id} of {key}, received by gossip, is rejected because its timestamp is more than half an hour ahead \
          of this node's clock. Mimir, Loki and Tempo nodes may accept the entry, and count an instance as healthy. \
          Correct the clock of the node that wrote it"
     );
-    events.raise_for(
-        FUTURE_HEARTBEAT_TTL,
-        ProblemCode::FutureHeartbeat,
-        &format!("{key}/{id}"),
-        Severity::Warning,
-        text,
-    );
+    events.raise_for(future_ttl(config), ProblemCode::FutureHeartbeat, &format!("{key}/{id}"), Severity::Warning, text);
 }
 
 /// Reports that data from peers was dropped because the store is full.
@@ -41,11 +39,11 @@ pub(super) fn store_full(events: &EventHub, key: &str, reason: &str) {
 }
 
 /// Reports that a key's timestamp is in the future.
-pub(super) fn future_timestamp(events: &EventHub, key: &str, ahead: Duration) {
+pub(super) fn future_timestamp(events: &EventHub, config: &GossipConfig, key: &str, ahead: Duration) {
     let ahead = humantime::format_duration(Duration::from_secs(ahead.as_secs()));
     let text = format!(
         "key {key} (and possibly others) has a creation or deletion time {ahead} ahead of this node's clock. Either the \
          writer's clock was wrong or this node's clock is. No data is lost. Compare the nodes' clocks"
     );
-    events.raise_for(FUTURE_KEY_TTL, ProblemCode::KeyDatedAhead, "", Severity::Warning, text);
+    events.raise_for(future_ttl(config), ProblemCode::KeyDatedAhead, "", Severity::Warning, text);
 }

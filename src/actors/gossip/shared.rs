@@ -179,10 +179,12 @@ impl GossipShared {
                 // Publish each key once per batch.
                 Output::Changed { key, entry } => _ = changed.insert(key, entry),
                 Output::NoRoom { key, reason } => report::store_full(&self.events, &key, &reason),
-                Output::Refused { key, refused, ahead } => {
-                    for id in ahead {
-                        report::refused(&self.events, &key, &id);
+                Output::EntriesAhead { key, names } => {
+                    for id in names {
+                        report::refused(&self.events, &self.config, &key, &id);
                     }
+                }
+                Output::Refused { key, refused } => {
                     self.events.publish(NodeEvent::EntriesRefused { key: key.to_string(), refused });
                 }
                 Output::Discarded { key, change, removed_at, is_delete } => {
@@ -197,7 +199,7 @@ impl GossipShared {
                 Output::ReturnedLate { member, away, window } => {
                     removals::report_late(&self.events, member.as_str(), away, window);
                 }
-                Output::DatedAhead { key, ahead } => report::future_timestamp(&self.events, &key, ahead),
+                Output::DatedAhead { key, ahead } => report::future_timestamp(&self.events, &self.config, &key, ahead),
                 Output::Broadcast(broadcast) => broadcasts.push(broadcast),
                 Output::Send(outbound) => self.send_compact(outbound),
                 Output::Kept { id, by, unix_millis } => {

@@ -140,8 +140,13 @@ pub enum Output {
         key: Arc<str>,
         /// The number of entries, by reason.
         refused: Refused,
-        /// The names of some recent entries with timestamps in the future.
-        ahead: Vec<String>,
+    },
+    /// Admission refused entries with timestamps in the future. Emitted at most every ten seconds.
+    EntriesAhead {
+        /// The key.
+        key: Arc<str>,
+        /// The names of some of the entries.
+        names: Vec<String>,
     },
     /// A peer's delete or removal has discarded changes that this node made. The peer may never have seen them.
     Discarded {

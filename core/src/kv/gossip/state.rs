@@ -234,6 +234,8 @@ pub(crate) struct State {
     /// Refused entries not yet reported, and the time of the last report.
     pub(crate) refused: Refused,
     pub(crate) refused_reported_at: Option<Instant>,
+    /// When entries with future timestamps were last reported.
+    pub(crate) ahead_reported_at: Option<Instant>,
     /// When a store limit was last reported.
     pub(crate) limit_reported_at: Option<Instant>,
     /// When a key with a future timestamp was last reported.

@@ -83,7 +83,7 @@ fn outputs(store: &mut GossipStore) -> (Vec<UserBroadcast>, Vec<(String, Option<
         match output {
             Output::Broadcast(broadcast) => broadcasts.push(broadcast),
             Output::Changed { key, entry } => changed.push((key.to_string(), entry.map(|entry| entry.version))),
-            Output::Refused { .. } => panic!("these values have no admission rules"),
+            Output::Refused { .. } | Output::EntriesAhead { .. } => panic!("these values have no admission rules"),
             Output::DatedAhead { .. } | Output::NoRoom { .. } | Output::Amended { .. } => {}
             Output::Discarded { .. } => {}
             _ => panic!("an unnamed store sends no compact messages"),

@@ -1,11 +1,13 @@
 //! Applies a codec's [admission](crate::kv::admission) to a peer's value, and reports the entries that it refuses.
 
+use std::time::Instant;
+
 use super::outcome::{Outcome, Rejection};
 use crate::clock::Now;
 use crate::kv::admission::{Admitted, Known};
 use crate::kv::codec::KeyCodec;
 use crate::kv::gossip::state::stored::Stored;
-use crate::kv::gossip::state::{Origin, REFUSED_REPORT_INTERVAL};
+use crate::kv::gossip::state::{FUTURE_REPORT_INTERVAL, Origin, REFUSED_REPORT_INTERVAL};
 use crate::kv::gossip::{GossipStore, Output};
 use crate::kv::value::Value;
 
@@ -52,11 +54,16 @@ impl GossipStore {
         }
         let mut state = self.contents.lock();
         state.refused.add(refused);
-        let reported = state.refused_reported_at.map(|at| now.mono.saturating_duration_since(at));
-        if reported.is_none_or(|ago| ago >= REFUSED_REPORT_INTERVAL) {
+        let is_due =
+            |last: Option<Instant>, interval| last.is_none_or(|at| now.mono.saturating_duration_since(at) >= interval);
+        if !ahead.is_empty() && is_due(state.ahead_reported_at, FUTURE_REPORT_INTERVAL) {
+            state.ahead_reported_at = Some(now.mono);
+            state.outputs.push_back(Output::EntriesAhead { key: key.into(), names: ahead });
+        }
+        if is_due(state.refused_reported_at, REFUSED_REPORT_INTERVAL) {
             state.refused_reported_at = Some(now.mono);
             let refused = std::mem::take(&mut state.refused);
-            state.outputs.push_back(Output::Refused { key: key.into(), refused, ahead });
+            state.outputs.push_back(Output::Refused { key: key.into(), refused });
         }
         Ok(Admission { value, outcome: Outcome::Refused })
     }
