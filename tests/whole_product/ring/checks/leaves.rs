@@ -2,7 +2,8 @@
 //!
 //! A leave must fail unless, in some second of it, the node reached the central store, or a peer and at least half of
 //! the members. These are the running nodes that are not leaving, however old the cut is. A process cannot know of a
-//! member that it has never reached, so such a member does not count.
+//! member that it has never reached, so such a member does not count. Neither does one that its ring has forgotten, as
+//! after an even split: nothing distinguishes that member from a dead one.
 //!
 //! After a clean leave and two heartbeat timeouts of calm, the instance must be gone from every ring, or LEAVING if it
 //! does not unregister. With gossip, that needs a peer of that time which still runs.
@@ -52,6 +53,12 @@ impl Leaves {
         self.follow_actions(moment);
         for node in truth.running() {
             self.met.entry(node).or_default().extend(truth.peers(node));
+        }
+        for view in moment.views {
+            let is_known = |member: &usize| {
+                *member >= setup.instances || truth.are_linked(view.number, *member) || view.entry(*member).is_some()
+            };
+            self.met.entry(view.number).or_default().retain(is_known);
         }
         for (node, leave) in &mut self.in_progress {
             leave.could_deliver |= can_deliver(truth, *node, self.met.entry(*node).or_default());
