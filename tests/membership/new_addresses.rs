@@ -13,15 +13,15 @@ const SECOND: Duration = Duration::from_secs(1);
 
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
 
-fn cluster(reclaim_time: Option<Duration>, peers_timeout: Duration) -> Cluster {
-    let builder = Cluster::builder(4).configure(move |number, config| {
+fn cluster(reclaim_time: Option<Duration>) -> Cluster {
+    let builder = Cluster::builder(4).configure(move |_, config| {
         config.memberlist.dead_node_reclaim_time = reclaim_time;
-        config.memberlist.gossip_to_dead_nodes_time = Some(600 * SECOND);
+        config.memberlist.gossip_to_dead_nodes_time = Some(60 * SECOND);
         let ring = &mut config.rings[0];
         ring.num_tokens = 4;
         ring.min_ready_duration = Duration::ZERO;
         ring.heartbeat_period = 2 * SECOND;
-        ring.heartbeat_timeout = if number == 3 { HEARTBEAT_TIMEOUT } else { peers_timeout };
+        ring.heartbeat_timeout = HEARTBEAT_TIMEOUT;
     });
     builder.start()
 }
@@ -55,27 +55,26 @@ async fn is_confirmed_by_all(node: &Node) -> bool {
 
 #[test]
 fn a_node_at_a_new_address_is_ready_once_it_can_confirm_writes() {
-    for reclaim_time in [None, Some(Duration::ZERO), Some(3600 * SECOND)] {
-        let mut cluster = cluster(reclaim_time, HEARTBEAT_TIMEOUT);
-        for _ in 0..2 {
-            let wait = replace(&mut cluster);
-            assert!(wait < HEARTBEAT_TIMEOUT, "{wait:?} with {reclaim_time:?}");
-            assert!(cluster.run(is_confirmed_by_all(cluster.node(3))), "{reclaim_time:?}");
-            cluster.advance(10 * SECOND);
-            assert_eq!(cluster.node(3).problems(), []);
-        }
+    let mut cluster = cluster(None);
+    for _ in 0..2 {
+        assert!(replace(&mut cluster) < HEARTBEAT_TIMEOUT);
+        assert!(cluster.run(is_confirmed_by_all(cluster.node(3))));
+        cluster.advance(10 * SECOND);
+        assert_eq!(cluster.node(3).problems(), []);
     }
 }
 
 #[test]
 fn a_node_waits_one_heartbeat_timeout_for_its_peers_and_then_reports_them() {
-    let mut cluster = cluster(Some(50 * SECOND), 100 * SECOND);
-    assert!(replace(&mut cluster) <= HEARTBEAT_TIMEOUT + SECOND);
-    cluster.advance(2 * SECOND);
-    let node = cluster.node(3);
-    assert!(problem(node, "name_taken").unwrap().text.contains("dead_node_reclaim_time"));
-    cluster.until("it is accepted", || problem(node, "name_taken").is_none());
-    assert!(cluster.run(is_confirmed_by_all(node)));
+    for reclaim_time in [50 * SECOND, Duration::ZERO] {
+        let mut cluster = cluster(Some(reclaim_time));
+        assert!(replace(&mut cluster) <= HEARTBEAT_TIMEOUT + SECOND);
+        cluster.advance(2 * SECOND);
+        let node = cluster.node(3);
+        assert!(problem(node, "name_taken").unwrap().text.contains("dead_node_reclaim_time"));
+        cluster.until("it is accepted", || problem(node, "name_taken").is_none());
+        assert!(cluster.run(is_confirmed_by_all(node)));
+    }
 }
 
 #[test]

@@ -294,15 +294,7 @@ fn heartbeat_timeout(config: &Config) -> Duration {
 pub(super) fn swim_config(config: &Config) -> Result<SwimConfig, StartError> {
     let memberlist = &config.memberlist;
     let label = |text: &str| Label::new(text.as_bytes()).unwrap_or_default();
-    let settings = memberlist.settings();
-    // A node that returns at a new address must be accepted within a heartbeat timeout. Detecting its crash may take
-    // the other half.
-    let longest_reclaim_time = heartbeat_timeout(config) / 2;
     Ok(SwimConfig {
-        dead_reclaim_time: match settings.dead_reclaim_time {
-            Duration::ZERO => longest_reclaim_time,
-            configured => configured.min(longest_reclaim_time),
-        },
         packet: PacketOptions {
             label: label(&memberlist.cluster_label),
             verify_label: !memberlist.cluster_label_verification_disabled,
@@ -321,7 +313,7 @@ pub(super) fn swim_config(config: &Config) -> Result<SwimConfig, StartError> {
         },
         allowed_networks: Networks::parse(&memberlist.cidrs_allowed)
             .map_err(|error| StartError::config("memberlist.cidrs_allowed", error.to_string()))?,
-        ..settings
+        ..memberlist.settings()
     })
 }
 

@@ -192,8 +192,7 @@ section! {
         #[serde(with = "units::optional_duration")]
         pub gossip_to_dead_nodes_time: Option<Duration>,
         /// Time after which a dead member's name may be reused from another address. Lower values admit a replacement
-        /// sooner but can hide a duplicate name. The limit is half the shortest heartbeat_timeout, and 0s means that
-        /// limit.
+        /// sooner but can hide a duplicate name. 0s waits until the member is forgotten.
         #[serde(with = "units::optional_duration")]
         pub dead_node_reclaim_time: Option<Duration>,
         /// Interval between failure detection probes. Lower values detect failures sooner but use more bandwidth.
