@@ -24,6 +24,7 @@ use rand::rngs::SmallRng;
 use self::read_only::Flag;
 use self::shared::{HeartbeatShared, OwnInstance};
 use crate::actors::diagnostics::events::NodeEvent;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::protocol::{RefreshHealth, RingObserved, SetReadOnly, Shutdown, drillable};
 use crate::actors::supervision::timer::CoreTimer;
 
@@ -48,10 +49,6 @@ pub(crate) struct Heartbeat {
     saving_flag: bool,
     /// When to save the read-only flag again after a failure.
     save_flag_at: Option<Instant>,
-    /// The member list last passed to the core.
-    members: Arc<[Arc<Member>]>,
-    /// Whether the core was last told that the ring is read from gossip.
-    is_in_gossip: bool,
     /// Start time of the pending write.
     writing: Option<Instant>,
     /// The time since which the store has been rejecting this node's writes.
@@ -84,8 +81,6 @@ impl Heartbeat {
             saving: None,
             saving_flag: false,
             save_flag_at: None,
-            members: Arc::default(),
-            is_in_gossip: false,
             writing: None,
             refused: None,
             held: None,
@@ -285,20 +280,17 @@ impl Heartbeat {
         }));
     }
 
-    /// Passes the gossip members and the kind of the primary store to the core for auto-forget, if they changed.
-    fn update_members(&mut self) {
-        let Some(members) = &self.shared.members else { return };
-        let members = members.load();
-        let holds_ring = self.shared.is_in_gossip();
-        let is_unchanged = Arc::ptr_eq(&members.list, &self.members) && holds_ring == self.is_in_gossip;
-        if self.shared.config.auto_forget_unhealthy_periods == 0 || is_unchanged {
-            return;
-        }
-        self.members = members.list.clone();
-        self.is_in_gossip = holds_ring;
+    /// Passes the node's view of gossip to the core, for auto-forget.
+    fn update_gossip(&mut self) {
+        let members = self.shared.members.as_ref().filter(|_| self.shared.config.auto_forget_unhealthy_periods > 0);
+        let Some(members) = members.map(|members| members.load()) else { return };
         let status = |member: &Arc<Member>| Some((member.name.as_str().into(), members.status(member.name.as_str())?));
-        let members = members.list.iter().filter_map(status).collect();
-        self.lifecycle.handle(self.shared.env.now(), Input::Gossip(GossipView { members, holds_ring }));
+        let view = GossipView {
+            members: members.list.iter().filter_map(status).collect(),
+            holds_ring: self.shared.is_in_gossip(),
+            misses_updates: self.shared.events.is_raised(ProblemCode::BroadcastsLost),
+        };
+        self.lifecycle.handle(self.shared.env.now(), Input::Gossip(view));
     }
 
     fn set_timer(&mut self, ctx: &mut Context<Self>) {
@@ -315,12 +307,12 @@ impl Actor for Heartbeat {
     fn started(&mut self, ctx: &mut Self::Context) {
         // Readiness and heartbeat errors can change through the passage of time alone.
         ctx.run_interval(Duration::from_secs(1), |this, ctx| {
-            this.update_members();
+            this.update_gossip();
             this.check_writes();
             reports::tokens_held(&this.shared, this.lifecycle.tokens_lost_to());
             this.pump(ctx);
         });
-        self.update_members();
+        self.update_gossip();
         self.save_tokens(ctx);
         self.pump(ctx);
     }

@@ -13,7 +13,7 @@
 //! comes to the same result. An instance that left in order needs no such evidence.
 //!
 //! No instance is removed while local heartbeats fail, or for a heartbeat timeout afterwards. Neither is one while no
-//! heartbeat arrives although an instance's member may be alive.
+//! heartbeat arrives although an instance's member may be alive, or while the node's network loses updates.
 
 pub(super) mod evidence;
 

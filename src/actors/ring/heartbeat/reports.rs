@@ -133,7 +133,8 @@ pub(super) fn auto_forget(shared: &HeartbeatShared, forgets: bool, findings: &Fi
     };
     let why = match held.reason {
         Deferral::NoContact => {
-            "this node receives no heartbeats, or its own heartbeats failed recently, so the instances may be alive"
+            "this node receives no heartbeats or misses updates, or its own heartbeats failed recently, so the \
+             instances may be alive"
                 .to_owned()
         }
         Deferral::Outnumbered => "more instances fell silent at that time than this node has heard from since, so it \

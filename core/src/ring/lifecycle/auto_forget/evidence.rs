@@ -17,6 +17,8 @@ pub struct GossipView {
     pub members: BTreeMap<Arc<str>, MemberStatus>,
     /// Whether gossip is the only or the primary store.
     pub holds_ring: bool,
+    /// Whether this node is known to miss updates, so that live instances can look dead.
+    pub misses_updates: bool,
 }
 
 /// Another instance's last heartbeat.
@@ -116,6 +118,7 @@ impl Evidence {
             is_in_gossip: self.gossip.holds_ring,
             lacks_contact: self.overdue(now)
                 || self.receives_nothing(watched)
+                || (self.gossip.holds_ring && self.gossip.misses_updates)
                 || self.wait_until.is_some_and(|until| now < until),
         }
     }

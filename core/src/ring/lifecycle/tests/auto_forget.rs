@@ -7,7 +7,7 @@ use crate::ring::health::membership::{MemberStatus, MemberVerdict};
 fn gossip(world: &mut World, holds_ring: bool, members: &[(&str, MemberVerdict)]) {
     let status = |verdict| MemberStatus { verdict, since: world.now.mono, is_foreign: false };
     let members = members.iter().map(|(name, verdict)| ((*name).into(), status(*verdict))).collect();
-    world.give(Input::Gossip(GossipView { members, holds_ring }));
+    world.give(Input::Gossip(GossipView { members, holds_ring, misses_updates: false }));
 }
 
 /// Builds an instance that auto-forgets after two minutes and has observed heartbeats from `others` for a while.
@@ -148,6 +148,16 @@ fn deaths_two_timeouts_apart_are_forgotten_down_to_the_last_instance() {
     }
     live(&mut world, &[], 520);
     assert_eq!(forgotten(&world, &others), 4);
+}
+
+#[test]
+fn a_node_that_misses_updates_forgets_no_instance() {
+    let mut world = forgetful(&["a", "b"]);
+    for misses_updates in [true, false] {
+        world.give(Input::Gossip(GossipView { holds_ring: true, misses_updates, ..GossipView::default() }));
+        live(&mut world, &["a"], 150);
+        assert_eq!(forgotten(&world, &["b"]), usize::from(!misses_updates));
+    }
 }
 
 #[test]
