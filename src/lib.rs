@@ -197,8 +197,9 @@ pub use crate::actors::disk::opening::read_disk;
 pub use config::consul_key::refusal as consul_key_refusal;
 pub use config::{Config, JSON_PREFIX};
 pub use node::{
-    Exit, Exposition, Fault, LeaveReport, MetricsFormat, Node, NodeBuilder, NodeCollector, NodeEvent, NotReady,
-    PartitionRingHandle, Problem, ProblemCode, RangeChange, RingHandle, RingView, Severity, StartError, WaitError,
+    Exit, Exposition, Fault, HandOver, HandOverReason, LeaveReport, MetricsFormat, Node, NodeBuilder, NodeCollector,
+    NodeEvent, NotReady, PartitionRingHandle, Problem, ProblemCode, RangeChange, RingHandle, RingView, Severity,
+    StartError, WaitError,
 };
 pub use ring::{Operation, ReplicationSet, RingError, key_hash};
 
@@ -244,7 +245,7 @@ pub mod ring {
         Availability, Balance, Batch, CallError, Desc, Heartbeat, Instance, InstanceCounts, InstanceState, KeyRange,
         LookupStrategy, MergeStrategy, Operation, Owner, Placement, Plan, PlanError, PlannedChange, PlannedInstance,
         Quorum, RangeMove, Replicas, ReplicationSet, Rest, RingCodec, RingError, RingInstance, RingOptions, Shard,
-        Shift, Snapshot, Strategy, UnknownOperation, key_hash,
+        Shift, Snapshot, Strategy, Transfer, UnknownOperation, key_hash,
     };
 
     /// Partition rings, in which keys belong to partitions and each partition has one or more owning instances.

@@ -104,6 +104,7 @@ pub use crate::actors::migration::mirror::history::{MigrationHistory, MirrorSamp
 pub use crate::actors::protocol::Fault;
 pub use crate::actors::ring::heartbeat::range_change::RangeChange;
 pub use crate::actors::ring::heartbeat::shared::OwnInstance;
+pub use crate::actors::ring::heartbeat::transfers::{HandOver, HandOverReason};
 pub use crate::actors::ring::partitions::shared::PartitionRingError;
 pub use crate::actors::ring::watcher::shadow::{Mismatch, ShadowStatus};
 pub use crate::actors::supervision::exit::Exit;

@@ -12,6 +12,7 @@ mod partition_vectors;
 mod range_changes;
 mod restarts;
 mod routing;
+mod transfers;
 mod vectors;
 mod verdict;
 mod wrong_settings;

@@ -1,5 +1,6 @@
 //! Building and starting a node.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::mpsc as std_mpsc;
@@ -11,8 +12,9 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Node, cbor_codec};
-use crate::actors::ring::heartbeat::hand_over::InstanceOptions;
+use crate::actors::ring::heartbeat::hand_over::{Callback, InstanceOptions};
 use crate::actors::ring::heartbeat::range_change::RangeChange;
+use crate::actors::ring::heartbeat::transfers::HandOver;
 use crate::actors::supervision::supervisor::ExitGuard;
 use crate::actors::system::advertised_address::resolve_advertise_addr;
 use crate::actors::system::backends::Backends;
@@ -166,7 +168,67 @@ impl NodeBuilder {
         self
     }
 
+    /// Registers a callback that copies data when keys change owners in `ring`, or in a tenant's shard of it.
+    ///
+    /// The callback receives a [`HandOver`] with its [reason](crate::HandOverReason) and the copies to make. It is
+    /// called while the instance joins, while it leaves, and in between whenever a tenant's shard can have changed.
+    /// `docs/replication.md` in the repository is the guide.
+    ///
+    /// ```
+    /// # use annulus::ring::{RingInstance, Transfer};
+    /// # use annulus::{Config, HandOver, Node};
+    /// # async fn tenants_of(_: &RingInstance) -> std::io::Result<Vec<String>> { Ok(Vec::new()) }
+    /// # async fn copy(_: &str, _: &Transfer) -> std::io::Result<()> { Ok(()) }
+    /// async fn hand_over(hand_over: HandOver) -> std::io::Result<()> {
+    ///     let mut tenants = std::collections::BTreeSet::new();
+    ///     for source in hand_over.sources() {
+    ///         tenants.extend(tenants_of(&source).await?);
+    ///     }
+    ///     for tenant in tenants {
+    ///         for transfer in hand_over.transfers(&tenant) {
+    ///             copy(&tenant, &transfer).await?;
+    ///         }
+    ///     }
+    ///     Ok(())
+    /// }
+    /// # fn example(config: Config) {
+    /// let node = Node::builder(config).try_hand_over("ingester", hand_over);
+    /// # }
+    /// ```
+    ///
+    /// After an error or a panic, the node reports the problem `hand_over_failed`, and repeats the call with the
+    /// current ring. A join or a leave waits until a call succeeds or `hand_over_timeout` expires. It then proceeds
+    /// with the problem `hand_over_late`, and [`Node::leave`] reports the hand-over as unfinished. A call for a change
+    /// of the ring is repeated until it succeeds.
+    ///
+    /// The future runs outside the node's thread and may block. It is dropped if it is no longer needed or exceeds
+    /// `hand_over_timeout`, so it must be safe to repeat. Calls do not overlap, except that a leave begins without
+    /// waiting for the call for an earlier change.
+    ///
+    /// A ring has one callback, so this replaces one from [`hand_over`](Self::hand_over).
+    pub fn try_hand_over<F, E>(
+        mut self,
+        ring: impl Into<String>,
+        hand_over: impl Fn(HandOver) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display,
+    {
+        // The alternate form includes the causes of an `anyhow::Error`.
+        let callback = Callback::Transfers(Arc::new(move |call| {
+            let work = hand_over(call);
+            Box::pin(async move { work.await.map_err(|error| format!("{error:#}")) })
+        }));
+        self.instance_options.hand_overs.insert(ring.into(), callback);
+        self
+    }
+
     /// Registers a callback that transfers data when this node's instance gains or loses keys in `ring`.
+    ///
+    /// Prefer [`try_hand_over`](Self::try_hand_over), whose callback learns its reason and can fail. **The ranges of
+    /// this callback describe the whole ring, so it loses data that is placed in shuffle shards.** A node reports the
+    /// problem `configuration` if it also has [`shard_sizes`](Self::shard_sizes).
     ///
     /// The callback is called:
     ///
@@ -210,8 +272,9 @@ impl NodeBuilder {
     ///    instances then lose no ranges when a new one joins, so they do not send it the writes made while it was
     ///    fetching. Start at least as many instances as the replication factor before you write data.
     /// 3. A new owner lacks the rows that were written while it was fetching, until the previous owner has sent them. A
-    ///    read from the new owner alone can miss those rows. If you have three replicas and read from two, at least one
-    ///    of the two has them.
+    ///    read from the new owner alone can miss those rows. So can a read from two of three replicas, if several
+    ///    instances join at once, because both can be new. Let one instance join at a time or, in a zone-aware ring,
+    ///    the instances of one zone.
     /// 4. With a replication factor of 1, writes go to the next owner while an instance leaves, but a `Read` lookup
     ///    still returns the leaving instance. To see the latest writes, also read from the instance that
     ///    `get(key, Write)` returns.
@@ -226,7 +289,8 @@ impl NodeBuilder {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.instance_options.hand_overs.insert(ring.into(), Arc::new(move |change| Box::pin(hand_over(change))));
+        let callback = Callback::Ranges(Arc::new(move |change| Box::pin(hand_over(change))));
+        self.instance_options.hand_overs.insert(ring.into(), callback);
         self
     }
 
@@ -235,7 +299,9 @@ impl NodeBuilder {
     /// `size` receives the ring name and the tenant. It returns a number of instances or partitions, where 0 means all.
     /// [`RingHandle::tenant_shard`](super::RingHandle::tenant_shard), the HTTP API and the `annulus` command use this
     /// size. The function is called for every such lookup, on the caller's thread, so it should only read memory. Its
-    /// result may change over time.
+    /// result may change over time, and must be the same on all nodes.
+    ///
+    /// To move the tenants' data, use [`try_hand_over`](Self::try_hand_over).
     pub fn shard_sizes(mut self, size: impl Fn(&str, &str) -> usize + Send + Sync + 'static) -> Self {
         self.instance_options.shard_sizes = Some(Arc::new(size));
         self

@@ -5,6 +5,7 @@ mod shards;
 mod view;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::Recipient;
@@ -233,6 +234,15 @@ impl RingHandle {
         self.shuffle_shard(tenant, self.shard_size(tenant).unwrap_or(0))
     }
 
+    /// Like [`RingHandle::tenant_shard`], but also includes instances that were in the shard within the last
+    /// `lookback`, because they may still hold the tenant's data. Use it to read, with [`Shard::get_all`].
+    ///
+    /// The lookback covers instances that joined or became read-only. It does not cover an earlier, larger size.
+    #[must_use]
+    pub fn tenant_shard_with_lookback(&self, tenant: &str, lookback: Duration) -> Shard {
+        self.shuffle_shard_with_lookback(tenant, self.shard_size(tenant).unwrap_or(0), lookback)
+    }
+
     /// Returns a tenant's shard size (0 means all instances), or `None` if
     /// [`NodeBuilder::shard_sizes`](super::NodeBuilder::shard_sizes) was not set.
     #[must_use]
@@ -290,6 +300,20 @@ impl RingHandle {
     #[must_use]
     pub fn own(&self) -> Option<Arc<OwnInstance>> {
         self.heartbeat.as_ref().map(|heartbeat| heartbeat.own.load_full())
+    }
+
+    /// Decides whether the node's shutdown removes its instance from this ring, in place of the setting
+    /// `unregister_on_shutdown`.
+    ///
+    /// A service with data on its disk stays in the ring through restarts. It calls this with `true` before it is
+    /// removed for good, and its hand-over then has the reason [`Leaving`](crate::HandOverReason::Leaving).
+    ///
+    /// The decision lasts until the process ends. It has no effect once the instance is LEAVING, or if the node only
+    /// reads the ring.
+    pub fn set_unregister_on_shutdown(&self, unregister: bool) {
+        if let Some(heartbeat) = &self.heartbeat {
+            heartbeat.unregisters.store(unregister, Ordering::Relaxed);
+        }
     }
 
     /// Marks this node's instance as read-only, or as writable again, and waits until the ring shows the change.

@@ -75,6 +75,8 @@ pub enum Input {
     },
     /// Set or clear the read-only flag.
     SetReadOnly(bool),
+    /// Decide whether the shutdown removes the entry. Ignored once the shutdown has begun.
+    SetUnregister(bool),
     /// The hand-over with this id has finished.
     HandedOver(u64),
     /// Leave the ring. Ends with [`Output::Finished`].
@@ -174,8 +176,12 @@ pub struct LifecycleDurable {
     unwritten: Option<&'static str>,
     /// The id and deadline of the current hand-over.
     hand_over: Option<(u64, Instant)>,
-    /// Whether the instance was ACTIVE when shutdown began. Only then does it have data to hand over.
+    /// Whether the instance was ACTIVE when shutdown began.
     served: bool,
+    /// Whether the instance found the LEAVING entry of its previous run.
+    returned: bool,
+    /// Whether the shutdown removes the entry.
+    unregisters: bool,
 }
 
 impl LifecycleDurable {
@@ -248,6 +254,8 @@ impl Lifecycle {
             unwritten: None,
             hand_over: None,
             served: false,
+            returned: false,
+            unregisters: config.unregister_on_shutdown,
         };
         Self::resume(config, rng, now, life)
     }
@@ -310,6 +318,8 @@ impl Lifecycle {
                     self.dirty = true;
                 }
             }
+            Input::SetUnregister(_) if self.is_leaving() => {}
+            Input::SetUnregister(unregisters) => self.life.unregisters = unregisters,
             Input::HandedOver(id) => {
                 // Leave an expired hand-over in place, so that it is reported as late.
                 let _ = self.life.hand_over.take_if(|(known, until)| *known == id && now.mono < *until);
@@ -361,6 +371,18 @@ impl Lifecycle {
     pub fn is_leaving(&self) -> bool {
         use Phase::{Finished, Leaving, Sleeping, Unregistering};
         matches!(self.life.phase, Leaving { .. } | Sleeping { .. } | Unregistering { .. } | Finished)
+    }
+
+    /// Returns `true` if the instance has resumed the entry that its previous run left as LEAVING.
+    #[must_use]
+    pub fn has_returned(&self) -> bool {
+        self.life.returned
+    }
+
+    /// Returns `true` if the shutdown removes the entry.
+    #[must_use]
+    pub fn unregisters(&self) -> bool {
+        self.life.unregisters
     }
 
     fn set_state(&mut self, to: InstanceState) {

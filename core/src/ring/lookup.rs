@@ -11,3 +11,4 @@ pub(super) mod roster;
 pub(super) mod shuffle;
 pub mod snapshot;
 pub(super) mod topology;
+pub mod transfers;

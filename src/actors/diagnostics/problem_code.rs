@@ -321,6 +321,12 @@ problem_codes! {
             more space. Rings are accepted even beyond `max_bytes`.",
         remedy: "Delete unused keys, or raise the limits on all nodes.",
     }
+    HandOverFailed = "hand_over_failed" {
+        explanation: "The application's function that [moves data to new owners](embedding.md#hand-over-data) \
+            returned the error in the message, or panicked. The node repeats the call, and the problem clears when it \
+            succeeds. A join or a leave waits for at most `hand_over_timeout`.",
+        remedy: "Fix the cause of the error. Start and stop no further instances until the problem has cleared.",
+    }
     HandOverLate = "hand_over_late" {
         explanation: "The application's function that [moves data to new owners](embedding.md#hand-over-data) ran \
             longer than `hand_over_timeout`. The instance joined or left anyway, so the new owners may lack data. The \

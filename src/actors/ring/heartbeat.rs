@@ -7,6 +7,7 @@ pub(crate) mod read_only;
 pub(crate) mod reports;
 pub(crate) mod shared;
 pub(crate) mod tokens_file;
+pub(crate) mod transfers;
 mod write;
 
 use std::path::PathBuf;
@@ -24,6 +25,7 @@ use rand::rngs::SmallRng;
 
 use self::read_only::Flag;
 use self::shared::{HeartbeatShared, OwnInstance};
+use self::transfers::HandOverReason;
 use crate::actors::diagnostics::events::NodeEvent;
 use crate::actors::protocol::{RefreshHealth, RingObserved, SetReadOnly, Shutdown, drillable};
 use crate::actors::supervision::timer::CoreTimer;
@@ -110,22 +112,21 @@ impl Heartbeat {
                 }
                 Output::Redrawn(given_up) => reports::tokens_regenerated(&self.shared, &given_up),
                 Output::Rival { addr, earlier } => reports::duplicate_id(&self.shared, &addr, earlier),
-                Output::HandOver { id, leaving } => {
-                    self.hand_over_started = leaving.then(|| self.shared.env.instant());
-                    let work = hand_over::run(self.shared.clone(), leaving).into_actor(self);
-                    ctx.spawn(work.map(move |is_done, this, ctx| {
-                        this.record_hand_over(is_done);
-                        this.input(Input::HandedOver(id), ctx);
-                    }));
-                }
+                Output::HandOver { id, leaving } => self.hand_over(id, leaving, ctx),
                 Output::HandOverLate => {
                     self.record_hand_over(false);
-                    reports::hand_over_late(&self.shared);
+                    match &self.shared.transfers {
+                        Some(transfers) => transfers.give_up(&self.shared, self.lifecycle.is_leaving()),
+                        None => reports::hand_over_late(&self.shared, None),
+                    }
                 }
                 Output::Ready => tracing::info!(ring = %self.shared.ring, "instance is ready"),
                 Output::Finished => {
                     let error = self.last_error.as_deref().unwrap_or("the store did not respond in time");
-                    let result = self.lifecycle.unwritten().map_or(Ok(()), |what| Err(format!("{what}: {error}")));
+                    let unwritten = self.lifecycle.unwritten().map(|what| format!("{what}: {error}"));
+                    let unsent = self.shared.transfers.as_ref().and_then(|transfers| transfers.unfinished());
+                    let failures: Vec<_> = unsent.into_iter().chain(unwritten).collect();
+                    let result = if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) };
                     self.shared.finished.send_replace(Some(result));
                 }
             }
@@ -134,6 +135,25 @@ impl Heartbeat {
         self.publish();
         self.save_read_only(ctx);
         self.set_timer(ctx);
+    }
+
+    /// Starts the hand-over of a join or a leave.
+    fn hand_over(&mut self, id: u64, leaving: bool, ctx: &mut Context<Self>) {
+        self.hand_over_started = leaving.then(|| self.shared.env.instant());
+        let reason = HandOverReason::of(&self.lifecycle, leaving);
+        let shared = self.shared.clone();
+        let work = async move {
+            match &shared.transfers {
+                Some(transfers) => transfers.run(&shared, reason).await.then_some(true),
+                None => Some(hand_over::run(shared.clone(), leaving).await),
+            }
+        };
+        ctx.spawn(work.into_actor(self).map(move |is_done, this, ctx| {
+            // An aborted hand-over has no result.
+            let Some(is_done) = is_done else { return };
+            this.record_hand_over(is_done);
+            this.input(Input::HandedOver(id), ctx);
+        }));
     }
 
     /// Records the duration of the final hand-over. `is_done` is false if it did not complete.
@@ -337,6 +357,7 @@ impl Handler<Shutdown> for Heartbeat {
     type Result = ();
 
     fn handle(&mut self, _: Shutdown, ctx: &mut Self::Context) {
+        self.input(Input::SetUnregister(self.shared.unregisters.load(Ordering::Relaxed)), ctx);
         self.input(Input::Shutdown, ctx);
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use actix::{Addr, AsyncContext as _, Context};
@@ -19,10 +20,11 @@ use crate::actors::membership::members::Members;
 use crate::actors::membership::shared::MembershipShared;
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::migration::multi_store::Shadow;
-use crate::actors::ring::heartbeat::hand_over::{self, InstanceOptions};
+use crate::actors::ring::heartbeat::hand_over::{self, Callback, InstanceOptions};
 use crate::actors::ring::heartbeat::read_only::ReadOnlyFile;
 use crate::actors::ring::heartbeat::shared::{HeartbeatShared, LifecycleMetrics, OwnInstance};
 use crate::actors::ring::heartbeat::tokens_file;
+use crate::actors::ring::heartbeat::transfers::Transfers;
 use crate::actors::ring::heartbeat::{Heartbeat, reports};
 use crate::actors::ring::watcher::shadow::ShadowRing;
 use crate::actors::ring::watcher::shared::{RingLinks, RingShared, RingSource};
@@ -206,7 +208,15 @@ fn start_heartbeat(
     events: &EventHub,
     instance_options: &InstanceOptions,
 ) -> (Arc<HeartbeatShared>, Addr<Heartbeat>) {
-    let hand_over = instance_options.hand_overs.get(&ring.name).cloned();
+    let callback = instance_options.hand_overs.get(&ring.name);
+    let (hand_over, transfers) = match callback.cloned() {
+        Some(Callback::Ranges(callback)) => (Some(callback), None),
+        Some(Callback::Transfers(callback)) => (None, Some(Arc::new(Transfers::new(callback, instance_options)))),
+        None => (None, None),
+    };
+    if hand_over.is_some() && instance_options.shard_sizes.is_some() {
+        reports::hand_over_ignores_tenants(events, ring);
+    }
     let (generator, join_behind) = generator(config, ring);
     let tokens_file = (!ring.tokens_file_path.is_empty()).then(|| PathBuf::from(&ring.tokens_file_path));
     let tokens = tokens_file.as_deref().map(|path| reports::loaded(events, ring, path, tokens_file::load(path)));
@@ -230,7 +240,8 @@ fn start_heartbeat(
             observe_period: ring.observe_period,
             join_after: ring.join_after,
             join_behind,
-            hand_over: hand_over.is_some().then_some(ring.hand_over_timeout),
+            hand_over: callback.is_some().then_some(ring.hand_over_timeout),
+            hands_over_before_active: transfers.is_some(),
             min_ready_duration: ring.min_ready_duration,
             final_sleep: ring.final_sleep,
             unregister_on_shutdown: ring.unregister_on_shutdown,
@@ -257,6 +268,8 @@ fn start_heartbeat(
         }),
         events: events.clone(),
         durable: Mutex::new(None),
+        unregisters: AtomicBool::new(ring.unregister_on_shutdown),
+        transfers,
         hand_over,
         held: tokio::sync::Mutex::new(None),
         handing_over: Mutex::new(None),
@@ -265,7 +278,7 @@ fn start_heartbeat(
         counts: LifecycleMetrics::default(),
     });
     let address = spawner.spawn_in(context, format!("heartbeat/{}", ring.name), Heartbeat::new(shared.clone()));
-    if shared.hand_over.is_some() {
+    if callback.is_some() {
         task::spawn_local(hand_over::follow(shared.clone()));
     }
     (shared, address)

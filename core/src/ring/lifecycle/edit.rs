@@ -61,6 +61,8 @@ pub struct Findings {
     pub forgotten: Vec<Arc<str>>,
     /// Dead instances that were not removed, and the reason.
     pub held_back: Option<DeferredRemovals>,
+    /// Whether a registration found the LEAVING entry of a previous run.
+    pub returned: bool,
 }
 
 /// An entry with this instance's id that another process wrote.
@@ -244,6 +246,7 @@ impl Edit {
             // The previous run may have handed its data to other instances. If hand-over is enabled, `serving`
             // therefore makes the instance join again.
             InstanceState::Leaving => {
+                findings.returned = !old.tokens.is_empty();
                 self.adjust(&mut entry, current);
                 self.serving()
             }

@@ -80,7 +80,7 @@ impl Lifecycle {
                 self.sleep(now);
             }
             Phase::Unregistering { give_up } if now.mono >= give_up => {
-                let removes = self.config.unregister_on_shutdown;
+                let removes = self.life.unregisters;
                 self.life.unwritten = Some(if removes { REMOVAL_UNWRITTEN } else { LEAVING_UNWRITTEN });
                 self.finish();
             }
@@ -88,7 +88,7 @@ impl Lifecycle {
         }
         if matches!(self.life.phase, Phase::Sleeping { until } if now.mono >= self.phase_end(until)) {
             self.end_hand_over();
-            if self.config.unregister_on_shutdown {
+            if self.life.unregisters {
                 self.unregister(now);
             } else {
                 self.finish();
@@ -144,7 +144,7 @@ impl Lifecycle {
             Phase::Active if self.regenerate => Some(Action::RegenerateTokens),
             Phase::Waiting { .. } | Phase::Observing { .. } | Phase::Active | Phase::Sleeping { .. } => heartbeat(),
             Phase::Leaving { .. } => Some(Action::Publish { forget: None }),
-            Phase::Unregistering { .. } if self.config.unregister_on_shutdown => Some(Action::Unregister),
+            Phase::Unregistering { .. } if self.life.unregisters => Some(Action::Unregister),
             Phase::Unregistering { .. } => Some(Action::Withdraw),
             Phase::Finished => None,
         }
@@ -186,6 +186,7 @@ impl Lifecycle {
         self.failures = 0;
         self.retry_at = None;
         self.wrote = true;
+        self.life.returned |= findings.returned;
         self.evidence.confirmed(now.mono);
         self.life.confirmed = Some(now.mono);
         self.life.own.timestamp = stored.timestamp;
@@ -362,7 +363,7 @@ impl Lifecycle {
     fn sleep(&mut self, now: Now) {
         self.life.phase = Phase::Sleeping { until: now.mono + self.config.final_sleep };
         self.life.hand_over = None;
-        if self.life.served {
+        if self.life.served || self.config.hands_over_before_active {
             self.hand_over(now, true);
         }
     }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::operation::Operation;
 use super::ring_instance::RingInstance;
 use super::snapshot::Snapshot;
-use super::topology::Members;
+use super::topology::{Members, Topology};
 use crate::shared_map::Cursor;
 
 #[cfg(test)]
@@ -40,7 +40,7 @@ impl KeyRange {
     }
 
     /// Extends this range by `next` if they are adjacent, and returns whether it did.
-    fn join(&mut self, next: Self) -> bool {
+    pub(super) fn join(&mut self, next: Self) -> bool {
         let adjoins = self.end.checked_add(1) == Some(next.start);
         if adjoins {
             self.end = next.end;
@@ -142,7 +142,7 @@ impl Snapshot {
         // avoids allocating new id lists.
         let mut last: Option<Segment> = None;
         let differs = |piece: &Segment| !same(&piece.before, &piece.after, &known);
-        for piece in Segments::skipping_shared(before, self, op).filter(|piece| differs(piece) && counts(piece)) {
+        for piece in Segments::of(before, self, op).skipping_shared().filter(|piece| differs(piece) && counts(piece)) {
             let continues = last.as_ref().is_some_and(|last| last.before == piece.before && last.after == piece.after);
             if !(continues && moves.last_mut().is_some_and(|last| last.range.join(piece.range))) {
                 let (from, to) = (before.ids(&piece.before), self.ids(&piece.after));
@@ -161,7 +161,7 @@ impl Snapshot {
             return 0;
         }
         let known = self.numbers_in(other);
-        let pieces = Segments::skipping_shared(other, self, Operation::Write);
+        let pieces = Segments::of(other, self, Operation::Write).skipping_shared();
         pieces.filter(|piece| !same(&piece.before, &piece.after, &known)).map(|piece| piece.range.keys()).sum()
     }
 
@@ -189,7 +189,7 @@ pub(crate) struct Segment {
 
 /// An iterator over the segments of the token space, starting at key 0.
 pub(crate) struct Segments<'a> {
-    rings: [&'a Snapshot; 2],
+    rings: [&'a Topology; 2],
     op: Operation,
     /// The remaining tokens of each ring.
     tokens: [Peekable<Cursor<'a, u32, u32>>; 2],
@@ -200,13 +200,18 @@ pub(crate) struct Segments<'a> {
 
 impl<'a> Segments<'a> {
     pub(crate) fn of(before: &'a Snapshot, after: &'a Snapshot, op: Operation) -> Self {
+        Self::between(before.topology(), after.topology(), op)
+    }
+
+    /// Like `of`, for topologies, which may be those of shards.
+    pub(super) fn between(before: &'a Topology, after: &'a Topology, op: Operation) -> Self {
         let rings = [before, after];
         Self { rings, op, tokens: rings.map(|ring| ring.tokens_from(0).peekable()), start: Some(0), skips: false }
     }
 
-    /// Like `of`, but skips the segments for which the two rings share the same index data.
-    fn skipping_shared(before: &'a Snapshot, after: &'a Snapshot, op: Operation) -> Self {
-        Self { skips: true, ..Self::of(before, after, op) }
+    /// Skips the segments for which the two rings share the same index data.
+    pub(super) fn skipping_shared(self) -> Self {
+        Self { skips: true, ..self }
     }
 
     /// Advances past the index chunks that both rings share.
@@ -237,7 +242,7 @@ impl Iterator for Segments<'_> {
         // All keys in the segment have the same replicas. The middle key is fastest to look up, because the index
         // cannot resolve keys close to a token.
         let key = start + (range.end - start) / 2;
-        let [before, after] = self.rings.map(|ring| ring.all_replicas(key, self.op));
+        let [before, after] = self.rings.map(|ring| ring.replicas(key, self.op));
         Some(Segment { range, before, after })
     }
 }

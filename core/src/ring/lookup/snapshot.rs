@@ -36,7 +36,6 @@ use super::roster::{Roster, visible_instances};
 use super::shuffle::ShardCache;
 use super::topology::{Members, Topology};
 use crate::ring::desc::Desc;
-use crate::shared_map::Cursor;
 
 /// Number of keys prefetched together: enough to keep memory busy while using little of the L1 cache.
 const PREFETCH_BATCH: usize = 32;
@@ -387,19 +386,8 @@ impl Snapshot {
         self.layout.roster.get(number)
     }
 
-    /// Iterates over the tokens from `first` on, with their owners' numbers.
-    pub(crate) fn tokens_from(&self, first: u32) -> Cursor<'_, u32, u32> {
-        self.layout.topology.tokens_from(first)
-    }
-
-    /// Returns the replicas of a key, regardless of health.
-    pub(crate) fn all_replicas(&self, key: u32, op: Operation) -> Members {
-        self.layout.topology.replicas(key, op)
-    }
-
-    /// Returns the last key of the range, starting at `key`, for which both snapshots share the same index data and so
-    /// have the same replicas for `op`. Returns `None` if no such range is known.
-    pub(crate) fn shared_until(&self, other: &Self, key: u32, op: Operation) -> Option<u32> {
-        self.layout.topology.shared_until(&other.layout.topology, key, op)
+    /// Returns the tokens and the replicas of each key, regardless of health.
+    pub(crate) fn topology(&self) -> &Topology {
+        &self.layout.topology
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the application's hand-over callback, which fetches and sends data when key ownership changes.
+//! Runs the callback from `NodeBuilder::hand_over`, which fetches and sends data when key ownership changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use futures_util::future::{AbortHandle, Abortable};
 
 use super::range_change::RangeChange;
 use super::reports;
-use super::shared::{HandOver, HeartbeatShared};
+use super::shared::{HeartbeatShared, RangeCallback};
+use super::transfers::TransferCallback;
 
 /// Extra time after the timeout for a callback that blocks its thread and so cannot be cancelled.
 const GRACE: Duration = Duration::from_secs(1);
@@ -21,11 +22,18 @@ const LEAVING_VISIBLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Returns a tenant's shard size in instances or partitions, given the ring name and the tenant. 0 means all.
 pub(crate) type ShardSizes = Arc<dyn Fn(&str, &str) -> usize + Send + Sync>;
 
+/// A ring's hand-over callback.
+#[derive(Clone)]
+pub(crate) enum Callback {
+    Ranges(RangeCallback),
+    Transfers(TransferCallback),
+}
+
 /// Application-supplied settings for the node's instances.
 #[derive(Clone, Default)]
 pub(crate) struct InstanceOptions {
     /// Hand-over callbacks, by ring name.
-    pub(crate) hand_overs: BTreeMap<String, HandOver>,
+    pub(crate) hand_overs: BTreeMap<String, Callback>,
     /// The application's feature versions, published in every ring.
     pub(crate) versions: BTreeMap<u64, u64>,
     pub(crate) shard_sizes: Option<ShardSizes>,
@@ -44,7 +52,10 @@ pub(crate) async fn follow(shared: Arc<HeartbeatShared>) {
         let serves =
             |ring: &Snapshot| ring.instance(&shared.config.id).is_some_and(|own| own.state == InstanceState::Active);
         if serves(&shared.view.snapshot.load()) {
-            catch_up(&shared).await;
+            match &shared.transfers {
+                Some(transfers) => transfers.catch_up(&shared).await,
+                None => catch_up(&shared).await,
+            }
         }
         tokio::select! {
             biased;
@@ -89,7 +100,7 @@ async fn catch_up(shared: &Arc<HeartbeatShared>) {
     if !moves.is_empty() {
         let change = RangeChange { before, snapshot: seen.clone(), id, moves };
         if call(shared, false, async move { hand_over(change).await }).await == CallbackOutcome::TimedOut {
-            reports::hand_over_late(shared);
+            reports::hand_over_late(shared, None);
         }
     }
     *held = Some(seen);
@@ -144,14 +155,7 @@ pub(super) async fn run(shared: Arc<HeartbeatShared>, leaving: bool) -> bool {
         let (handle, registration) = AbortHandle::new_pair();
         let work = async move {
             if leaving {
-                // Wait until local lookups stop routing to this instance; writes after the hand-over would be lost. The
-                // wait is bounded because the data must be sent even if the store is down.
-                let patience = LEAVING_VISIBLE_TIMEOUT.min(shared.config.hand_over.unwrap_or_default() / 4);
-                _ = tokio::time::timeout(
-                    patience,
-                    wait_for_own_state(&shared, |own| own != Some(InstanceState::Active)),
-                )
-                .await;
+                wait_until_unrouted(&shared).await;
                 let change = change(&shared, leaving);
                 // Run this hand-over concurrently with `catch_up`, which may be waiting for an earlier hand-over that
                 // is stuck on an unresponsive peer.
@@ -163,9 +167,7 @@ pub(super) async fn run(shared: Arc<HeartbeatShared>, leaving: bool) -> bool {
                 futures_util::join!(catch_up(&shared), gives);
                 return;
             }
-            // Snapshots of large rings are built on another thread. Until the first one is published, all keys would
-            // appear to be new.
-            wait_for_own_state(&shared, |own| own.is_some()).await;
+            wait_until_listed(&shared).await;
             let change = change(&shared, leaving);
             // Remember this snapshot. Once the instance is active, `catch_up` passes any later changes to the callback.
             *shared.held.lock().await = Some(change.snapshot.clone());
@@ -179,6 +181,19 @@ pub(super) async fn run(shared: Arc<HeartbeatShared>, leaving: bool) -> bool {
         before.abort();
     }
     call(&shared, leaving, async move { _ = work.await }).await == CallbackOutcome::Ready
+}
+
+/// Waits until local lookups stop routing to this instance, because writes after the hand-over would be lost. The wait
+/// is bounded, because the data must be sent even if the store is down.
+pub(super) async fn wait_until_unrouted(shared: &HeartbeatShared) {
+    let patience = LEAVING_VISIBLE_TIMEOUT.min(shared.config.hand_over.unwrap_or_default() / 4);
+    _ = tokio::time::timeout(patience, wait_for_own_state(shared, |own| own != Some(InstanceState::Active))).await;
+}
+
+/// Waits until the local snapshot has this instance. Snapshots of large rings are built on another thread. Until the
+/// first one is published, all keys would appear to be new.
+pub(super) async fn wait_until_listed(shared: &HeartbeatShared) {
+    wait_for_own_state(shared, |own| own.is_some()).await;
 }
 
 /// Waits until the local snapshot shows this node's instance in a state that satisfies `wanted`.

@@ -47,6 +47,14 @@ pub(in crate::actors) fn loaded(
     tokens
 }
 
+/// Reports that a ring has the callback for whole rings, although its tenants have shuffle shards.
+pub(in crate::actors) fn hand_over_ignores_tenants(events: &EventHub, ring: &RingConfig) {
+    let text = "NodeBuilder::hand_over is combined with NodeBuilder::shard_sizes. Its ranges describe the whole ring, so \
+                data that is placed with tenant_shard is lost when instances join or leave. Use \
+                NodeBuilder::try_hand_over instead";
+    events.raise(ProblemCode::Configuration, &format!("hand_over({})", ring.name), Severity::Warning, text);
+}
+
 /// Reports that conflicting tokens were regenerated.
 pub(super) fn tokens_regenerated(shared: &HeartbeatShared, given_up: &SurrenderedTokens) {
     let file = shared.tokens_file.as_ref().map_or(String::new(), |path| format!(" (tokens file {})", path.display()));
@@ -75,15 +83,28 @@ pub(super) fn tokens_held(shared: &HeartbeatShared, holders: &[Arc<str>]) {
     shared.events.raise(ProblemCode::TokensHeld, &shared.ring, Severity::Warning, text);
 }
 
-/// Reports that the hand-over timed out.
-pub(super) fn hand_over_late(shared: &HeartbeatShared) {
+/// Reports that the hand-over timed out. `error` is that of its last failed attempt.
+pub(super) fn hand_over_late(shared: &HeartbeatShared, error: Option<&str>) {
     let limit = humantime::format_duration(shared.config.hand_over.unwrap_or_default());
+    let advice = error.map_or_else(
+        || "Speed up the application's hand-over callback, or raise hand_over_timeout".to_owned(),
+        |error| format!("The hand-over callback last failed with: {error}"),
+    );
     let text = format!(
         "the application did not finish transferring data between the old and new owners within hand_over_timeout \
-         ({limit}), and the instance stopped waiting. Data written earlier may be missing on the new owners. Speed \
-         up the application's hand-over callback, or raise hand_over_timeout"
+         ({limit}), and the instance stopped waiting. Data written earlier may be missing on the new owners. {advice}"
     );
     shared.events.raise_for(ONE_OFF_TTL, ProblemCode::HandOverLate, &shared.ring, Severity::Warning, text);
+}
+
+/// Reports the result of one attempt at a hand-over.
+pub(super) fn hand_over_attempted(shared: &HeartbeatShared, result: &Result<(), String>) {
+    let Err(error) = result else { return shared.events.clear(ProblemCode::HandOverFailed, &shared.ring) };
+    let text = format!(
+        "the application's hand-over callback failed, and is repeated: {error}. Until it succeeds, the new owners of \
+         some keys lack their data, so start and stop no further instances"
+    );
+    shared.events.raise(ProblemCode::HandOverFailed, &shared.ring, Severity::Warning, text);
 }
 
 /// Reports that the hand-over callback panicked.

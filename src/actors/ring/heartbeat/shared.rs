@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use annulus_core::kv::{SharedStore, StoreKind};
 use annulus_core::ring::lifecycle::{LifecycleConfig, LifecycleDurable};
@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::range_change::RangeChange;
 use super::read_only::ReadOnlyFile;
+use super::transfers::Transfers;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::membership::members::Members;
 use crate::actors::membership::shared::JoinState;
@@ -24,7 +25,7 @@ use crate::histogram::Histogram;
 use crate::task::watch;
 
 /// The application's callback that fetches and sends data when key ownership changes.
-pub(crate) type HandOver = Arc<dyn Fn(RangeChange) -> BoxFuture<'static, ()> + Send + Sync>;
+pub(crate) type RangeCallback = Arc<dyn Fn(RangeChange) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The status of this node's instance in a ring.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
@@ -86,8 +87,12 @@ pub(crate) struct HeartbeatShared {
     pub(crate) own: ArcSwap<OwnInstance>,
     pub(crate) events: EventHub,
     pub(crate) durable: Mutex<Option<LifecycleDurable>>,
-    /// The application's hand-over callback.
-    pub(crate) hand_over: Option<HandOver>,
+    /// Whether the next shutdown removes the instance from the ring.
+    pub(crate) unregisters: AtomicBool,
+    /// The callback from `NodeBuilder::try_hand_over`, with its progress.
+    pub(crate) transfers: Option<Arc<Transfers>>,
+    /// The callback from `NodeBuilder::hand_over`.
+    pub(crate) hand_over: Option<RangeCallback>,
     /// The snapshot last passed to the callback. Locked while the callback runs.
     pub(crate) held: tokio::sync::Mutex<Option<Arc<Snapshot>>>,
     /// Aborts the running hand-over.
@@ -116,7 +121,7 @@ impl HeartbeatShared {
     pub(crate) fn read_only_warning(&self) -> Option<String> {
         match &self.read_only_file {
             Some(file) => file.saved.borrow().error.clone(),
-            None => (self.config.unregister_on_shutdown && self.is_read_only()).then(|| {
+            None => (self.unregisters.load(Ordering::Relaxed) && self.is_read_only()).then(|| {
                 "the instance accepts writes again after a restart, because the node cannot save the read-only flag. \
                  To keep the flag, set node.data_dir or rings[].tokens_file_path"
                     .to_owned()

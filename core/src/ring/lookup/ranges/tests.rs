@@ -104,7 +104,7 @@ mod slow {
                 let all = after.moved_since(&before, op);
                 assert!(all.is_sorted_by(|one, next| one.range.end < next.range.start));
                 for key in (0..400).chain([u32::MAX]) {
-                    let ids = |ring: &Snapshot| ring.ids(&ring.all_replicas(key, op));
+                    let ids = |ring: &Snapshot| ring.ids(&ring.topology().replicas(key, op));
                     let (from, to) = (ids(&before), ids(&after));
                     let moved = all.iter().find(|one| one.range.contains(key));
                     assert_eq!(moved.map(|one| (one.from.clone(), one.to.clone())), (from != to).then_some((from, to)));

@@ -182,6 +182,11 @@ impl Shard {
         Ok(chosen)
     }
 
+    /// Returns the shard's tokens and the replicas of each key, regardless of health.
+    pub(in crate::ring) fn topology(&self) -> &Topology {
+        self.view().topology()
+    }
+
     #[inline]
     fn set(&self, chosen: SelectedReplicas) -> ReplicationSet {
         ReplicationSet { snapshot: self.snapshot.clone(), chosen }

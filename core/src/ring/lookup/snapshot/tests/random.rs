@@ -125,7 +125,7 @@ fn incremental_snapshot_matches_a_full_rebuild() {
             assert_eq!(snapshot.digest(), anew.digest(), "seed {seed}");
             assert!(snapshot.dated_ahead().eq(anew.dated_ahead()), "seed {seed}");
             let owners = |ring: &Snapshot| -> Vec<(u32, Arc<str>)> {
-                ring.tokens_from(0).map(|(token, owner)| (*token, ring.at(*owner).id.clone())).collect()
+                ring.topology().tokens_from(0).map(|(token, owner)| (*token, ring.at(*owner).id.clone())).collect()
             };
             assert_eq!(owners(&snapshot), owners(&anew), "seed {seed}");
             assert_eq!(snapshot.own_clock_behind(), anew.own_clock_behind(), "seed {seed}");
@@ -295,12 +295,13 @@ mod slow {
                 snapshot = snapshot.with_health(&desc, at(1000));
                 let anew = Snapshot::build(&desc, &options, at(1000));
                 let ids = |ring: &Snapshot, key| -> Vec<Arc<str>> {
-                    ring.all_replicas(key, Operation::WriteNoExtend)
+                    ring.topology()
+                        .replicas(key, Operation::WriteNoExtend)
                         .iter()
                         .map(|one| ring.at(*one).id.clone())
                         .collect()
                 };
-                let tokens = anew.tokens_from(0).map(|(token, _)| *token);
+                let tokens = anew.topology().tokens_from(0).map(|(token, _)| *token);
                 // A key right next to a token falls back to a walk. The index resolves keys slightly before the token.
                 for key in tokens.flat_map(|token| [token.wrapping_sub(1 << 12), token]) {
                     assert_eq!(ids(&snapshot, key), ids(&anew, key), "seed {seed}, step {step}, key {key}");

@@ -1,0 +1,175 @@
+//! Makes the planned copies in a model of a replicated service, and checks where its rows end up.
+
+#![allow(clippy::unwrap_used)]
+
+use std::time::Duration;
+
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::*;
+use crate::ring::RingOptions;
+use crate::test_support::seeds::seeds;
+
+const NOW: i64 = 1000;
+const TENANTS: [&str; 4] = ["a", "b", "c", "d"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Row {
+    tenant: &'static str,
+    key: u32,
+}
+
+struct Fleet {
+    rng: SmallRng,
+    ring: Arc<Snapshot>,
+    size: usize,
+    started: usize,
+    rows: BTreeMap<Arc<str>, BTreeSet<Row>>,
+    written: Vec<Row>,
+}
+
+impl Fleet {
+    /// Starts nine instances in three zones.
+    fn new(seed: u64, options: &RingOptions, size: usize) -> Self {
+        let ring = Arc::new(Snapshot::build(&Desc::default(), options, Duration::from_secs(NOW as u64)));
+        let rng = SmallRng::seed_from_u64(seed);
+        let mut fleet = Self { rng, ring, size, started: 0, rows: BTreeMap::new(), written: Vec::new() };
+        (0..9).for_each(|number| fleet.join(&format!("zone-{}", number % 3)));
+        fleet
+    }
+
+    /// Writes rows to a bare majority of their replicas.
+    fn write(&mut self) {
+        for tenant in TENANTS.repeat(5) {
+            let row = Row { tenant, key: self.rng.random() };
+            let shard = self.ring.shuffle_shard(tenant, self.size);
+            let Ok(replicas) = shard.get(row.key, Operation::Write) else { continue };
+            for id in replicas.ids().skip(replicas.max_errors()) {
+                self.rows.entry(id.into()).or_default().insert(row);
+            }
+            self.written.push(row);
+        }
+    }
+
+    fn copy(&mut self, plan: &TransferPlan, is_settled: bool) {
+        for tenant in TENANTS {
+            for transfer in plan.transfers(tenant, self.size, is_settled) {
+                assert_ne!(transfer.from.id, transfer.to.id);
+                let mut rows = self.rows.get(&transfer.from.id).cloned().unwrap_or_default();
+                rows.retain(|row| row.tenant == tenant && transfer.ranges.iter().any(|range| range.contains(row.key)));
+                self.rows.entry(transfer.to.id).or_default().extend(rows);
+            }
+        }
+    }
+
+    /// Changes the ring, and lets every ACTIVE instance follow.
+    fn edit(&mut self, edit: impl FnOnce(&mut Desc)) {
+        let before = self.ring.clone();
+        self.ring = edited(&before, edit);
+        self.follow(&before, true);
+    }
+
+    fn follow(&mut self, before: &Arc<Snapshot>, is_settled: bool) {
+        let ring = self.ring.clone();
+        for one in ring.instances().iter().filter(|one| one.state == InstanceState::Active) {
+            self.copy(&TransferPlan::following(before.clone(), ring.clone(), &one.id), is_settled);
+        }
+    }
+
+    fn set(&mut self, id: &str, entry: Instance) {
+        self.edit(|ring| _ = ring.instances.insert(id.into(), entry));
+    }
+
+    fn entry(&self, id: &str) -> Instance {
+        Instance::clone(self.ring.desc().instances.get(id).unwrap())
+    }
+
+    fn join(&mut self, zone: &str) {
+        self.started += 1;
+        let id = format!("n{}", self.started);
+        let tokens: BTreeSet<u32> = (0..4).map(|_| self.rng.random()).collect();
+        let tokens = tokens.into_iter().collect();
+        let state = InstanceState::Joining;
+        let entry = Instance { zone: zone.into(), tokens, state, timestamp: NOW, ..Instance::default() };
+        self.set(&id, entry.clone());
+        self.copy(&TransferPlan::joining(self.ring.clone(), &id, &entry), false);
+        if self.started > 9 {
+            self.write();
+        }
+        self.set(&id, Instance { state: InstanceState::Active, ..entry });
+    }
+
+    fn leave(&mut self, id: &str) {
+        let entry = Instance { state: InstanceState::Leaving, ..self.entry(id) };
+        self.set(id, entry.clone());
+        self.copy(&TransferPlan::leaving(self.ring.clone(), id, &entry), false);
+        self.write();
+        self.forget(id);
+    }
+
+    fn forget(&mut self, id: &str) {
+        self.rows.remove(id);
+        self.edit(|ring| _ = ring.instances.remove(id));
+    }
+
+    fn check(&self, step: &str) {
+        for row in &self.written {
+            let replicas = self.ring.shuffle_shard(row.tenant, self.size).get(row.key, Operation::Read).unwrap();
+            let copies = replicas.ids().filter(|id| self.rows.get(*id).is_some_and(|rows| rows.contains(row))).count();
+            assert!(copies > replicas.len() / 2, "{row:?} has {copies} copies after {step}");
+        }
+    }
+}
+
+#[test]
+fn every_row_stays_on_a_majority_of_its_replicas() {
+    for seed in seeds(0..3) {
+        for (replication_factor, zone_awareness) in [(3, true), (3, false), (1, false)] {
+            for size in [0, 3, 6] {
+                let options = RingOptions { replication_factor, zone_awareness, ..RingOptions::default() };
+                replace_instances(Fleet::new(seed, &options, size));
+            }
+        }
+    }
+}
+
+fn replace_instances(mut fleet: Fleet) {
+    let setup = format!("{:?}, size {}", fleet.ring.options(), fleet.size);
+    for number in 1..=9 {
+        let id = format!("n{number}");
+        fleet.write();
+        fleet.join(&fleet.entry(&id).zone);
+        fleet.check(&format!("a join; {setup}"));
+        match number % 3 {
+            0 if fleet.ring.options().replication_factor > 1 => fleet.forget(&id),
+            1 => {
+                fleet.set(&id, Instance { read_only: true, ..fleet.entry(&id) });
+                fleet.forget(&id);
+            }
+            _ => fleet.leave(&id),
+        }
+        fleet.check(&format!("the removal of {id}; {setup}"));
+    }
+    fleet.size = if fleet.size == 3 { 6 } else { 3 };
+    fleet.follow(&fleet.ring.clone(), false);
+    fleet.check(&format!("a change of the size; {setup}"));
+}
+
+#[test]
+fn a_joining_instance_avoids_one_failed_zone_but_not_two() {
+    let options = RingOptions { zone_awareness: true, ..RingOptions::default() };
+    let mut fleet = Fleet::new(1, &options, 0);
+    let entry = Instance { zone: "zone-0".into(), tokens: [7].into(), ..Instance::default() };
+    let mut asks_the_dead_without = |zone: &str| {
+        for one in fleet.ring.clone().instances().iter().filter(|one| *one.zone == *zone) {
+            fleet.set(&one.id, Instance { timestamp: 1, ..fleet.entry(&one.id) });
+        }
+        let plan = TransferPlan::joining(fleet.ring.clone(), "new", &entry);
+        let senders = plan.transfers("a", 0, false).into_iter().map(|transfer| transfer.from);
+        let is_dead = |one: &RingInstance| !fleet.ring.is_healthy(&one.id, Operation::Read);
+        [senders.collect(), plan.sources()].map(|asked| asked.iter().any(is_dead))
+    };
+    assert_eq!(asks_the_dead_without("zone-0"), [false, false]);
+    assert_eq!(asks_the_dead_without("zone-1"), [true, true]);
+}

@@ -1,0 +1,219 @@
+//! Runs the callback from `NodeBuilder::try_hand_over`, and repeats it until it succeeds.
+
+mod call;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::backoff::Backoff;
+use annulus_core::ring::{Instance, Snapshot, TransferPlan};
+use futures_util::future::{AbortHandle, Abortable, BoxFuture, Either, select};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::call::TenantSizes;
+pub use self::call::{HandOver, HandOverReason};
+use super::hand_over::{InstanceOptions, ShardSizes, wait_until_listed, wait_until_unrouted};
+use super::reports;
+use super::shared::HeartbeatShared;
+
+/// The delays after failed calls.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
+
+pub(crate) type TransferCallback = Arc<dyn Fn(HandOver) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
+/// A ring's callback, and its progress.
+pub(crate) struct Transfers {
+    callback: TransferCallback,
+    shard_sizes: Option<ShardSizes>,
+    /// Locked until the callback has caught up with the ring.
+    followed: tokio::sync::Mutex<Followed>,
+    /// The last error since the current join or leave began.
+    last_error: Mutex<Option<String>>,
+    /// A description of the failure, if the leave has given up its hand-over.
+    unfinished: Mutex<Option<String>>,
+}
+
+/// The state that the successful calls have reached.
+#[derive(Default)]
+struct Followed {
+    ring: Option<Arc<Snapshot>>,
+    /// The tenants of which the instance has sent every key that it does not own in `ring`.
+    settled: Arc<TenantSizes>,
+    /// When the last call for a change ended.
+    called_at: Option<Instant>,
+}
+
+impl Transfers {
+    pub(crate) fn new(callback: TransferCallback, options: &InstanceOptions) -> Self {
+        Self {
+            callback,
+            shard_sizes: options.shard_sizes.clone(),
+            followed: tokio::sync::Mutex::default(),
+            last_error: Mutex::default(),
+            unfinished: Mutex::default(),
+        }
+    }
+
+    /// Runs the hand-over of a join or a leave until it succeeds. Returns `false` if a later one or
+    /// [`Transfers::give_up`] has aborted it.
+    pub(super) async fn run(&self, shared: &HeartbeatShared, reason: HandOverReason) -> bool {
+        let (handle, registration) = AbortHandle::new_pair();
+        if let Some(earlier) = shared.handing_over.lock().replace(handle) {
+            earlier.abort();
+        }
+        *self.last_error.lock() = None;
+        let work = async {
+            if matches!(reason, HandOverReason::Joining | HandOverReason::Returning) {
+                wait_until_listed(shared).await;
+                let ring = self.repeat(shared, reason, TransferPlan::joining).await;
+                *self.followed.lock().await = Followed { ring: Some(ring), ..Followed::default() };
+            } else {
+                wait_until_unrouted(shared).await;
+                self.repeat(shared, reason, TransferPlan::leaving).await;
+                // The call for an earlier change comes second, because it may be stuck on an unresponsive peer.
+                drop(self.followed.lock().await);
+            }
+        };
+        Abortable::new(work, registration).await.is_ok()
+    }
+
+    /// Calls the callback for a join or a leave until it succeeds, and returns the ring of that call.
+    async fn repeat(
+        &self,
+        shared: &HeartbeatShared,
+        reason: HandOverReason,
+        plan: fn(Arc<Snapshot>, &str, &Instance) -> TransferPlan,
+    ) -> Arc<Snapshot> {
+        let mut backoff = BACKOFF;
+        loop {
+            let seen = shared.view.snapshot.load_full();
+            let planner = {
+                let seen = seen.clone();
+                let id = shared.config.id.clone();
+                let entry = shared.durable.lock().as_ref().map(|durable| durable.entry().clone()).unwrap_or_default();
+                move || plan(seen, &id, &entry)
+            };
+            if self.attempt(shared, reason, Arc::default(), planner).await.is_some() {
+                return seen;
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Ends the hand-over of a join or a leave that has run out of time, and reports it.
+    pub(super) fn give_up(&self, shared: &HeartbeatShared, leaving: bool) {
+        if let Some(running) = shared.handing_over.lock().take() {
+            running.abort();
+        }
+        let error = self.last_error.lock().clone();
+        reports::hand_over_late(shared, error.as_deref());
+        if leaving {
+            let error = error.as_deref().unwrap_or("the callback has not returned");
+            *self.unfinished.lock() = Some(format!("the hand-over did not finish within hand_over_timeout: {error}"));
+        }
+    }
+
+    /// Returns a description of the failure, if the leave has given up its hand-over.
+    pub(super) fn unfinished(&self) -> Option<String> {
+        self.unfinished.lock().clone()
+    }
+
+    /// Calls the callback until it has handled the current ring, or the node has ended.
+    pub(super) async fn catch_up(&self, shared: &HeartbeatShared) {
+        let mut followed = self.followed.lock().await;
+        let mut exit = shared.exit.clone();
+        let work = async {
+            let mut backoff = BACKOFF;
+            while self.is_due(shared, &followed) {
+                if self.follow_once(shared, &mut followed).await {
+                    backoff.reset();
+                } else {
+                    sleep(backoff.next_delay()).await;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = exit.wait_for(Option::is_some) => {}
+            () = work => {}
+        }
+    }
+
+    fn is_due(&self, shared: &HeartbeatShared, followed: &Followed) -> bool {
+        let (Some(ring), Some(called_at)) = (&followed.ring, followed.called_at) else { return true };
+        // Only the callback knows the tenants, so only a call can reveal a changed size.
+        let interval = shared.config.heartbeat_period.max(Duration::from_secs(1));
+        ring.digest() != shared.view.snapshot.load().digest()
+            || (self.shard_sizes.is_some() && called_at.elapsed() >= interval)
+    }
+
+    /// Makes one call for the changes since the last successful one. Returns whether it has succeeded.
+    async fn follow_once(&self, shared: &HeartbeatShared, followed: &mut Followed) -> bool {
+        let seen = shared.view.snapshot.load_full();
+        let before = followed.ring.clone().unwrap_or_else(|| seen.clone());
+        let plan = TransferPlan::following(before, seen.clone(), &shared.config.id);
+        let settled = std::mem::take(&mut followed.settled);
+        followed.called_at = None;
+
+        let attempt = pin!(self.attempt(shared, HandOverReason::Changed, settled, move || plan));
+        let mut published = shared.view.published.subscribe();
+        let digest = seen.digest();
+        let changed = pin!(async { _ = published.wait_for(|_| shared.view.snapshot.load().digest() != digest).await });
+        let named = match select(attempt, changed).await {
+            Either::Left((named, _)) => named,
+            // The instance can gain and lose keys before the next call, so no tenant counts as settled.
+            Either::Right(((), attempt)) => attempt.await.map(|_| TenantSizes::new()),
+        };
+        let Some(named) = named else { return false };
+        *followed = Followed { ring: Some(seen), settled: Arc::new(named), called_at: Some(Instant::now()) };
+        true
+    }
+
+    /// Calls the callback once, and reports the result. Returns the tenants that it has named, or `None` if it has
+    /// failed. Dropping the future cancels the call.
+    async fn attempt(
+        &self,
+        shared: &HeartbeatShared,
+        reason: HandOverReason,
+        settled: Arc<TenantSizes>,
+        plan: impl FnOnce() -> TransferPlan + Send + 'static,
+    ) -> Option<TenantSizes> {
+        let named = Arc::<Mutex<TenantSizes>>::default();
+        let (mut sender, receiver) = oneshot::channel();
+        let task = shared.env.spawn_off_thread({
+            let callback = self.callback.clone();
+            let ring = shared.ring.clone();
+            let shard_sizes = self.shard_sizes.clone();
+            let named = named.clone();
+            async move {
+                // Planning takes many milliseconds in a large ring, so it is off the node's thread too.
+                let call = HandOver { reason, ring, plan: plan(), shard_sizes, settled, named };
+                tokio::select! {
+                    biased;
+                    () = sender.closed() => {}
+                    result = callback(call) => drop(sender.send(result)),
+                }
+            }
+        });
+        let ended = async {
+            task.await.map_err(|error| error.to_string())?;
+            receiver.await.map_err(|error| error.to_string())?
+        };
+        // The lifecycle limits a join or a leave as a whole.
+        let result = match shared.config.hand_over.filter(|_| reason == HandOverReason::Changed) {
+            Some(limit) => timeout(limit, ended).await.unwrap_or_else(|_| Err("it exceeded hand_over_timeout".into())),
+            None => ended.await,
+        };
+        reports::hand_over_attempted(shared, &result);
+        match result {
+            Ok(()) => Some(std::mem::take(&mut *named.lock())),
+            Err(error) => {
+                *self.last_error.lock() = Some(error);
+                None
+            }
+        }
+    }
+}

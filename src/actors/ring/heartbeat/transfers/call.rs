@@ -1,0 +1,97 @@
+//! The argument of the callback from `NodeBuilder::try_hand_over`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use annulus_core::ring::lifecycle::Lifecycle;
+use annulus_core::ring::{RingInstance, Transfer, TransferPlan};
+use parking_lot::Mutex;
+
+use crate::actors::ring::heartbeat::hand_over::ShardSizes;
+
+/// Shard sizes, by tenant.
+pub(super) type TenantSizes = BTreeMap<String, usize>;
+
+/// The reason for a [`HandOver`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HandOverReason {
+    /// The instance is new in the ring. It fetches the data of its keys before it becomes ACTIVE.
+    Joining,
+    /// The instance is back after [`Restarting`](Self::Restarting). The transfers are those of a join. A service that
+    /// keeps its data on disk can skip them.
+    Returning,
+    /// The ring or a tenant's shard size may have changed. The instance sends data to its new owners. Most of these
+    /// calls have no transfers.
+    Changed,
+    /// The instance is shutting down, but keeps its place in the ring. The transfers are those of a leave. A service
+    /// that keeps its data on disk can skip them.
+    Restarting,
+    /// The instance is leaving the ring for good. It sends all its data to the next owners.
+    Leaving,
+}
+
+impl HandOverReason {
+    /// Returns the reason for the hand-over that a lifecycle has requested.
+    pub(crate) fn of(lifecycle: &Lifecycle, leaving: bool) -> Self {
+        match leaving {
+            true if lifecycle.unregisters() => Self::Leaving,
+            true => Self::Restarting,
+            false if lifecycle.has_returned() => Self::Returning,
+            false => Self::Joining,
+        }
+    }
+}
+
+/// One call of the callback from [`NodeBuilder::try_hand_over`](crate::NodeBuilder::try_hand_over).
+///
+/// Collect the tenants of the [`sources`](Self::sources), and make the [`transfers`](Self::transfers) of each.
+#[derive(Clone)]
+pub struct HandOver {
+    pub(super) reason: HandOverReason,
+    pub(super) ring: String,
+    pub(super) plan: TransferPlan,
+    pub(super) shard_sizes: Option<ShardSizes>,
+    /// The tenants whose data the previous call left on its owners.
+    pub(super) settled: Arc<TenantSizes>,
+    /// The tenants that this call has named.
+    pub(super) named: Arc<Mutex<TenantSizes>>,
+}
+
+impl HandOver {
+    /// Returns the reason for this call.
+    #[must_use]
+    pub fn reason(&self) -> HandOverReason {
+        self.reason
+    }
+
+    /// Returns the instances to ask for the names of their tenants.
+    ///
+    /// For an instance that sends, this is the instance itself. For one that fetches, these are the other instances of
+    /// the ring. Those that are down are left out, as long as the others know every tenant that a quorum has stored.
+    #[must_use]
+    pub fn sources(&self) -> Vec<RingInstance> {
+        self.plan.sources()
+    }
+
+    /// Returns the copies that keep a tenant's data on its replicas in
+    /// [`tenant_shard`](crate::RingHandle::tenant_shard). There is at most one for each other instance.
+    ///
+    /// A service without tenants uses one name for all its data, here and in its lookups.
+    ///
+    /// A range can be listed for several instances, and again in later calls. The receiver must therefore merge the
+    /// data with its own, and never let an older row replace a newer one.
+    #[must_use]
+    pub fn transfers(&self, tenant: &str) -> Vec<Transfer> {
+        let size = self.shard_sizes.as_ref().map_or(0, |size| size(&self.ring, tenant));
+        self.named.lock().insert(tenant.to_owned(), size);
+        self.plan.transfers(tenant, size, self.settled.get(tenant) == Some(&size))
+    }
+}
+
+impl fmt::Debug for HandOver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HandOver").field("ring", &self.ring).field("reason", &self.reason).finish_non_exhaustive()
+    }
+}
