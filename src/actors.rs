@@ -15,6 +15,8 @@
 //! * [`membership`]: the member list, seeds and joining, encryption keys and metadata.
 //! * [`gossip`]: the gossip store and its watches.
 //! * [`ring`]: the local view of each ring, and this node's instances and partitions.
+//! * `messages`: the queues and connections that carry the application's messages.
+//! * [`sharding`] and `instances`: shard tables, and the application's actors on each instance.
 //! * [`migration`]: the multi store, its mirror, and the coordinator of guided migrations.
 //! * [`config_watcher`]: the runtime configuration.
 //! * [`diagnostics`]: events, problems, and the detectors that raise them.
@@ -24,11 +26,17 @@ pub(crate) mod diagnostics;
 #[cfg(feature = "durable")]
 pub(crate) mod disk;
 pub(crate) mod gossip;
+#[cfg(feature = "messages")]
+pub(crate) mod instances;
 pub(crate) mod membership;
+#[cfg(feature = "messages")]
+pub(crate) mod messages;
 pub(crate) mod migration;
 pub(crate) mod protocol;
+pub(crate) mod pump;
 pub(crate) mod ring;
 pub(crate) mod sharding;
+pub(crate) mod slice;
 pub(crate) mod supervision;
 pub(crate) mod system;
 pub(crate) mod transport;

@@ -123,7 +123,7 @@
 //! | `http` | yes | the `http` module: status pages, JSON API, metrics and a built-in server |
 //! | `https` | no | TLS for that server, and for its requests to other nodes |
 //! | `axum`, `actix-web` | no | mounting the pages and API in your own server |
-//! | `messages` | no | `ask` and `tell` by key between nodes, and state that moves with its shard |
+//! | `messages` | no | `ask` and `tell` by key between nodes, state that moves with its shard, and the `instances` module |
 //! | `routing` | no | the `routing` module: middleware that forwards each request to an owner of its key |
 //! | `routing-tls` | no | TLS for forwarded requests |
 //! | `testing` | no | the `testing` module: clusters in virtual time for your own tests |
@@ -174,6 +174,8 @@ pub mod env;
 mod histogram;
 #[cfg(feature = "http")]
 pub mod http;
+#[cfg(feature = "messages")]
+pub mod instances;
 mod manual;
 pub mod node;
 #[cfg(feature = "_inspect")]

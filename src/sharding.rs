@@ -47,12 +47,15 @@ pub use self::builder::ShardingBuilder;
 pub use self::error::{ShardError, ShardingError};
 pub use self::lease_store::LeaseStore;
 #[cfg(feature = "messages")]
-pub use self::messages::{MessageError, TasksBuilder};
+pub use self::messages::TasksBuilder;
 pub use self::router::{Location, ShardOwner, ShardRouter};
 pub use self::shard::{Local, OwnedShard, ShardGuard};
 /// (Requires the feature `messages`.)
 #[cfg(feature = "messages")]
-pub use crate::actors::sharding::messages::{handler::ShardMessage, state::StateError};
+pub use crate::actors::messages::{error::MessageError, handler::ShardMessage};
+/// (Requires the feature `messages`.)
+#[cfg(feature = "messages")]
+pub use crate::actors::sharding::messages::state::StateError;
 use crate::actors::sharding::run::Entry;
 use crate::node::RingHandle;
 

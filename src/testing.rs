@@ -524,7 +524,7 @@ impl Cluster {
         self.network.block_packets(gossip(number), blocked);
     }
 
-    /// Sets whether new connections to the message ports of a node's shard tables hang, as behind a firewall. The node
+    /// Sets whether new connections to a node's message ports hang, as behind a firewall. The node
     /// need not have been added yet, and stays blocked if it restarts.
     pub fn block_message_ports(&self, number: usize, blocked: bool) {
         let mut hosts = self.directory.lock();

@@ -82,6 +82,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("node", &["actors", "transport", "stores", "env", "histogram", "config", CORE]),
             ("readers", &["actors", "stores", "env", "config", "tls", "connector", CORE]),
             ("sharding", &["node", "actors", "stores", "env", "config", CORE]),
+            ("instances", &["node", "actors"]),
             ("routing", &["node", "env", "sharding", "actors", "connector", "tls", CORE]),
             ("testing", &["node", "transport", "stores", "env", "config", CORE]),
             ("http", &["node", "sharding", "actors", "transport", "stores", "env", "config", "tls", "connector", CORE]),

@@ -11,7 +11,6 @@ mod meter;
 mod orders;
 pub(crate) mod registry;
 pub(crate) mod run;
-pub(crate) mod slice;
 mod store;
 pub(crate) mod table;
 

@@ -14,6 +14,8 @@ mod gossip_stack;
 mod hand_over;
 mod held_values;
 pub(super) mod host_name_check;
+#[cfg(feature = "messages")]
+mod instance_actors;
 mod migration_setup;
 pub(crate) mod partition_rings;
 mod placement_check;

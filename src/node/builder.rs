@@ -241,6 +241,18 @@ impl NodeBuilder {
         self
     }
 
+    /// Declares that this node's instance in `ring` runs the [actor](crate::instances) `name`.
+    ///
+    /// The instance does not register until the actor has [started](crate::instances::InstanceActorBuilder::start), so
+    /// start the actor before you wait for [`Node::ready`]. The actor serves until the node has left all its rings.
+    ///
+    /// Requires the feature `messages`.
+    #[cfg(feature = "messages")]
+    pub fn instance_actor(mut self, ring: impl Into<String>, name: impl Into<String>) -> Self {
+        self.instance_options.actors.entry(ring.into()).or_default().insert(name.into());
+        self
+    }
+
     /// Publishes the version of an application feature in this node's instance of every ring.
     ///
     /// The application defines both numbers. Other nodes read them from
@@ -332,6 +344,11 @@ impl NodeBuilder {
         if let Some(name) = self.instance_options.hand_overs.keys().find(|name| !is_joined(name)) {
             let reason = format!("names ring {name:?}, which this node does not join");
             return Err(StartError::config("NodeBuilder::hand_over", reason));
+        }
+        #[cfg(feature = "messages")]
+        if let Some(name) = self.instance_options.actors.keys().find(|name| !is_joined(name)) {
+            let reason = format!("names ring {name:?}, which this node does not join");
+            return Err(StartError::config("NodeBuilder::instance_actor", reason));
         }
         if !self.http_by_host && !self.config.http.listen.is_empty() {
             let reason = "is set, but no server would listen there; start the node with NodeBuilder::serve, or \

@@ -280,6 +280,12 @@ impl RingHandle {
         (&self.sharding, &self.shared)
     }
 
+    /// Returns the state of this node's instance, or `None` if the node only reads the ring.
+    #[cfg(feature = "messages")]
+    pub(crate) const fn instance(&self) -> Option<&Arc<HeartbeatShared>> {
+        self.heartbeat.as_ref()
+    }
+
     /// Returns the ring value last received from the store, including tombstones.
     #[must_use]
     pub fn desc(&self) -> Desc {

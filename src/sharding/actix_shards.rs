@@ -1,10 +1,9 @@
 //! Runs one actix actor per shard.
 
-mod pump;
+mod host;
 mod stop;
 mod threads;
 
-use std::any::Any;
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
 use std::rc::Rc;
@@ -15,13 +14,14 @@ use annulus_core::sharding::StopReason;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 
-use self::pump::Running;
+use self::host::ShardHost;
 use self::stop::Reply;
 use self::threads::Threads;
 use super::builder::checked;
 use super::{OwnedShard, Sharding, ShardingBuilder, ShardingError};
+use crate::actors::pump::Running;
 use crate::actors::sharding::run::Ticket;
-use crate::actors::sharding::slice::when_woken;
+use crate::actors::slice::when_woken;
 use crate::task;
 
 const MAX_THREADS: usize = 1024;
@@ -108,7 +108,7 @@ impl ShardingBuilder {
     ) -> Result<Sharding<T>, ShardingError> {
         #[cfg(feature = "messages")]
         {
-            self.messages.is_local = true;
+            self.is_local = true;
         }
         let (router, driver) = self.register(true).await?;
         task::spawn_local(driver.drive(spawn));
@@ -191,7 +191,7 @@ where
     A: Actor<Context = Context<A>> + Handler<StopShard>,
 {
     let stopped_early = || "the actor stopped by itself".to_owned();
-    let (mut actor, address) = Running::new(ticket, actor);
+    let (mut actor, address) = Running::new(ShardHost::new(ticket), actor);
     ticket.serve(address);
     let reason = tokio::select! {
         biased;
@@ -207,9 +207,4 @@ where
         () = &mut actor => reply.clone().now_or_never(),
     };
     stopped.and_then(Result::ok).ok_or_else(stopped_early)
-}
-
-/// Takes the value out of `option` if that is an `Option<T>`.
-pub(super) fn take<T: 'static>(option: &mut dyn Any) -> Option<T> {
-    option.downcast_mut::<Option<T>>()?.take()
 }

@@ -12,7 +12,9 @@ use tokio::sync::mpsc;
 
 use super::{LeaseStore, OwnedShard, ShardRouter, Sharding, ShardingError};
 #[cfg(feature = "messages")]
-use crate::actors::sharding::messages::{Exchange, Settings, inbox::Inbox};
+use crate::actors::messages::{Settings, Tasks};
+#[cfg(feature = "messages")]
+use crate::actors::sharding::messages::{Exchange, inbox::Inbox};
 use crate::actors::sharding::registry::NotAdded;
 use crate::actors::sharding::run::Ticket;
 use crate::actors::sharding::table::{Table, WaitLimits};
@@ -47,6 +49,9 @@ pub struct ShardingBuilder {
     stuck: StuckPolicy,
     #[cfg(feature = "messages")]
     pub(super) messages: Settings,
+    /// Whether the table starts inside a `LocalSet`.
+    #[cfg(feature = "messages")]
+    pub(super) is_local: bool,
 }
 
 impl ShardingBuilder {
@@ -64,6 +69,8 @@ impl ShardingBuilder {
             stuck: StuckPolicy::DEFAULT,
             #[cfg(feature = "messages")]
             messages: Settings::DEFAULT,
+            #[cfg(feature = "messages")]
+            is_local: false,
         }
     }
 
@@ -243,7 +250,7 @@ impl ShardingBuilder {
         };
         let (table, tickets) = Table::new(registry, ring.clone(), config, backends, self.limits);
         #[cfg(feature = "messages")]
-        Exchange::start(&table, registry, self.messages, listener, incarnation);
+        Exchange::start(&table, registry, self.messages, listener, incarnation, Tasks::start(self.is_local));
         registry.add(table.clone()).inspect_err(|_| table.ended.cancel()).map_err(|reason| match reason {
             NotAdded::Duplicate => ShardingError::AlreadyStarted(self.name.clone()),
             NotAdded::Closed => ShardingError::Closed,

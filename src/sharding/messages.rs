@@ -2,50 +2,17 @@
 
 mod setup;
 
-use std::fmt;
 use std::time::Duration;
 
 use annulus_core::sharding::Origin;
-use annulus_core::sharding::frame::MessageErrorKind;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use self::setup::TasksBuilder;
-use super::{OwnedShard, ShardMessage, ShardRouter, StateError};
-use crate::actors::sharding::messages::{Fault, call};
-
-/// The error of an [ask](ShardRouter::ask) or a [tell](ShardRouter::tell).
-///
-/// Requires the feature `messages`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MessageError {
-    name: &'static str,
-    shard: u32,
-    fault: Fault,
-}
-
-impl MessageError {
-    /// Returns the reason.
-    #[must_use]
-    pub const fn kind(&self) -> MessageErrorKind {
-        self.fault.kind
-    }
-
-    /// Returns `false` if the message was not handled and never will be, so that sending it again is safe.
-    #[must_use]
-    pub const fn may_have_been_handled(&self) -> bool {
-        matches!(self.kind(), MessageErrorKind::Timeout | MessageErrorKind::Interrupted | MessageErrorKind::BadReply)
-    }
-}
-
-impl fmt::Display for MessageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let outcome = if self.may_have_been_handled() { "may have been handled" } else { "was not delivered" };
-        write!(f, "message {:?} to shard {} {outcome}: {}", self.name, self.shard, self.fault.text)
-    }
-}
-
-impl std::error::Error for MessageError {}
+use super::{MessageError, OwnedShard, ShardMessage, ShardRouter, StateError};
+use crate::actors::messages::Fault;
+use crate::actors::messages::error::Addressee;
+use crate::actors::sharding::messages::call;
 
 impl ShardRouter {
     /// Sends a message to the owner of a key, on any node, and returns the handler's result.
@@ -120,7 +87,7 @@ impl ShardRouter {
 
     fn failed(&self, name: &'static str, shard: u32, fault: Fault) -> MessageError {
         self.table.count_error(fault.kind);
-        MessageError { name, shard, fault }
+        MessageError::new(name, Addressee::Shard(shard), fault)
     }
 }
 

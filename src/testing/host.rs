@@ -42,7 +42,7 @@ pub(super) struct HostState {
     network: MemoryNetwork,
     directory: Directory,
     gate: Gate,
-    /// The listeners by message port, and the service's own under `None`.
+    /// The listeners by port. The one at `address` itself is under `None`.
     listeners: Mutex<BTreeMap<Option<u16>, Backlog>>,
     sockets: Mutex<Vec<Weak<Mutex<Socket>>>>,
 }
@@ -83,13 +83,20 @@ impl Host {
         self.listen_at(None)
     }
 
+    fn is_free(&self, port: Option<u16>) -> bool {
+        self.0.listeners.lock().get(&port).is_none_or(mpsc::UnboundedSender::is_closed)
+    }
+
+    /// Returns the key of a port's listener.
+    fn key_of(&self, port: u16) -> Option<u16> {
+        (!self.0.address.ends_with(&format!(":{port}"))).then_some(port)
+    }
+
     fn listen_at(&self, port: Option<u16>) -> Listener {
         let (sender, incoming) = mpsc::unbounded_channel();
-        let mut listeners = self.0.listeners.lock();
-        let is_free = listeners.get(&port).is_none_or(mpsc::UnboundedSender::is_closed);
-        assert!(is_free, "node {} is already listening", self.0.number);
+        assert!(self.is_free(port), "node {} is already listening", self.0.number);
         if self.0.gate.state() != RunState::Killed {
-            listeners.insert(port, sender);
+            self.0.listeners.lock().insert(port, sender);
         }
         let address = self.0.address.parse().unwrap_or(self.0.link);
         Listener { incoming, address }
@@ -119,7 +126,8 @@ impl Host {
         if port.is_some() && self.0.directory.lock().firewalled.contains(&peer.0.number) {
             return pending().await;
         }
-        let listener = peer.0.listeners.lock().get(&port).cloned().ok_or_else(refused)?;
+        let key = port.and_then(|port| peer.key_of(port));
+        let listener = peer.0.listeners.lock().get(&key).cloned().ok_or_else(refused)?;
         listener.send((peer.adopt(remote), source)).map_err(|_| refused())?;
         Ok((self.adopt(local), link))
     }
@@ -159,10 +167,13 @@ mod ports {
     use crate::transport::ports::{Connected, Ports};
 
     impl Ports for Host {
-        fn listen(&self) -> (u16, BoxStream<'static, Connected>) {
-            let port = self.0.listeners.lock().len() as u16 + 1;
-            let mut incoming = self.listen_at(Some(port)).incoming;
-            (port, stream::poll_fn(move |cx| incoming.poll_recv(cx)).map(boxed).boxed())
+        fn listen(&self, port: Option<u16>) -> io::Result<(u16, BoxStream<'static, Connected>)> {
+            let is_unused =
+                |port: &u16| self.key_of(*port).is_some() && !self.0.listeners.lock().contains_key(&Some(*port));
+            let port = port.or_else(|| (1..=u16::MAX).find(is_unused));
+            let port = port.filter(|port| self.is_free(self.key_of(*port))).ok_or(io::ErrorKind::AddrInUse)?;
+            let mut incoming = self.listen_at(self.key_of(port)).incoming;
+            Ok((port, stream::poll_fn(move |cx| incoming.poll_recv(cx)).map(boxed).boxed()))
         }
 
         fn connect<'a>(&'a self, address: &'a str, port: u16) -> BoxFuture<'a, io::Result<Connected>> {

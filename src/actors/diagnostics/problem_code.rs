@@ -352,6 +352,13 @@ problem_codes! {
         alert: "AnnulusDuplicateId",
         not_ready: "always",
     }
+    InstanceActorFailed = "instance_actor_failed" {
+        explanation: "An [actor of an instance](messages.md#an-actor-on-every-instance) panicked, stopped or \
+            failed to load on this node in the last ten minutes. Or this node has failed for two heartbeat timeouts \
+            to connect to the actor of a healthy instance. Writes to a quorum then succeed with fewer replicas.",
+        remedy: "The text names the actor and the cause. Fix the code after a panic. For a failed connection, \
+            check the firewall, and that all nodes use the same port, cluster label and certificates.",
+    }
     KeyDatedAhead = "key_dated_ahead" {
         explanation: "A key was created or deleted by a node whose clock was over 30 minutes ahead. Later changes to \
             the key are not lost, because they get even later timestamps.",

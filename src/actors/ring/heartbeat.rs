@@ -98,6 +98,11 @@ impl Heartbeat {
     }
 
     fn pump(&mut self, ctx: &mut Context<Self>) {
+        #[cfg(feature = "messages")]
+        if let Some(reason) = self.shared.start_blocker() {
+            let own = OwnInstance { not_ready: Some(reason), ..OwnInstance::clone(&self.shared.own.load()) };
+            return self.shared.own.store(Arc::new(own));
+        }
         while let Some(output) = self.lifecycle.poll_output() {
             match output {
                 Output::Cas { id, edit } => self.write(id, *edit, ctx),
@@ -320,6 +325,10 @@ impl Actor for Heartbeat {
             reports::tokens_held(&this.shared, this.lifecycle.tokens_lost_to());
             this.pump(ctx);
         });
+        #[cfg(feature = "messages")]
+        if self.shared.start_blocker().is_some() {
+            ctx.spawn(self.shared.actors.clone().all_started().into_actor(self).map(|(), this, ctx| this.pump(ctx)));
+        }
         self.save_tokens(ctx);
         self.pump(ctx);
     }
@@ -337,6 +346,12 @@ impl Handler<Shutdown> for Heartbeat {
     type Result = ();
 
     fn handle(&mut self, _: Shutdown, ctx: &mut Self::Context) {
+        // An instance that has written nothing has nothing to undo.
+        #[cfg(feature = "messages")]
+        if self.shared.start_blocker().is_some() {
+            self.shared.finished.send_replace(Some(Ok(())));
+            return;
+        }
         self.input(Input::Shutdown, ctx);
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct Registry {
     pub(crate) mirror: Option<Arc<MirrorShared>>,
     pub(crate) members: Arc<ArcSwap<Members>>,
     #[cfg(feature = "messages")]
-    pub(crate) sockets: Arc<super::messages::sockets::Sockets>,
+    pub(crate) sockets: Arc<crate::actors::messages::sockets::Sockets>,
     pub(crate) exit: watch::Receiver<Option<Exit>>,
     /// Notified when a table is added or has new inputs.
     pub(crate) wake: Arc<Notify>,

@@ -11,8 +11,8 @@ use futures_util::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 
 use super::meter::Meter;
-use super::slice::when_woken;
 use super::table::{LeaseClock, Table};
+use crate::actors::slice::when_woken;
 use crate::actors::supervision::guard::panic_message;
 
 /// The bit of [`Run::gate`] that is set once the shard must stop.
@@ -40,7 +40,7 @@ pub(crate) struct Run {
     /// Set if the table has a message port.
     #[cfg(feature = "messages")]
     pub(super) state: OnceLock<parking_lot::Mutex<super::messages::state::RunState>>,
-    pub(super) clock: Arc<LeaseClock>,
+    pub(crate) clock: Arc<LeaseClock>,
     gate: AtomicU64,
     pub(super) reason: OnceLock<StopReason>,
     /// Cancelled when the shard admits no new requests.

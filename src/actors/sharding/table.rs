@@ -22,6 +22,7 @@ use crate::actors::diagnostics::notices::{self, Notice};
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::ring::watcher::shared::RingShared;
+use crate::actors::slice::SliceClock;
 use crate::env::Env;
 use crate::stores::backend::Guarded;
 use crate::task::watch;
@@ -45,11 +46,6 @@ impl LeaseClock {
         self.env.boot_time().unwrap_or_else(|| self.env.instant().saturating_duration_since(self.origin))
     }
 
-    /// Returns the time on a clock that is cheap to read, but may advance in steps of several milliseconds.
-    pub(super) fn coarse(&self) -> Duration {
-        self.env.coarse_time().unwrap_or_else(|| self.now())
-    }
-
     pub(super) fn extend_lease(&self, until: Duration) {
         self.lease_until.store(u64::try_from(until.as_micros()).unwrap_or(0), Ordering::Release);
     }
@@ -57,6 +53,17 @@ impl LeaseClock {
     pub(super) fn is_lease_valid(&self) -> bool {
         let until = self.lease_until.load(Ordering::Acquire);
         until == u64::MAX || self.now() < Duration::from_micros(until)
+    }
+}
+
+impl SliceClock for Arc<LeaseClock> {
+    fn coarse(&self) -> Duration {
+        self.env.coarse_time().unwrap_or_else(|| self.now())
+    }
+
+    /// If the lease has lapsed, the next poll of the task cancels the shard.
+    fn may_run(&self) -> bool {
+        self.is_lease_valid()
     }
 }
 
@@ -226,11 +233,9 @@ impl Table {
     /// Reports the panic that this thread has just caught in a shard, and returns its description.
     pub(super) fn report_panic(&self, shard: u32, panic: &str) -> String {
         #[cfg(feature = "messages")]
-        let message = super::messages::scope::Scope::take_panicked();
+        let description = crate::actors::messages::scope::Scope::describe_panic(panic);
         #[cfg(not(feature = "messages"))]
-        let message: Option<&str> = None;
-        let place = message.map(|name| format!(" while handling the message {name:?}")).unwrap_or_default();
-        let description = format!("panicked{place}: {panic}");
+        let description = format!("panicked: {panic}");
 
         let text = format!("shard table {}: shard {shard} {description}", self.name);
         self.problems.raise_for(LOSS_REPORTED_FOR, ProblemCode::ShardPanicked, &self.subject, Severity::Warning, text);

@@ -15,6 +15,8 @@ use parking_lot::Mutex;
 use super::spawner::Spawner;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::isolated_ring::JoinedRing;
+#[cfg(feature = "messages")]
+use crate::actors::instances::OwnActors;
 use crate::actors::membership::members::Members;
 use crate::actors::membership::shared::MembershipShared;
 use crate::actors::migration::mirror::shared::MirrorShared;
@@ -263,7 +265,11 @@ fn start_heartbeat(
         exit: spawner.tree.exit(),
         finished: watch::Sender::new(None),
         counts: LifecycleMetrics::default(),
+        #[cfg(feature = "messages")]
+        actors: OwnActors::new(instance_options.actors.get(&ring.name)),
     });
+    #[cfg(feature = "messages")]
+    spawner.spawn_task(shared.actors.stop_when_dropped());
     let address = spawner.spawn_in(context, format!("heartbeat/{}", ring.name), Heartbeat::new(shared.clone()));
     if shared.hand_over.is_some() {
         task::spawn_local(hand_over::follow(shared.clone()));

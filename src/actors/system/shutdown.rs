@@ -24,6 +24,8 @@ impl System {
         let mut unfinished = self.sharding.leave().await;
         unfinished.extend(self.leave_rings().await);
         unfinished.extend(self.leave_partitions().await);
+        #[cfg(feature = "messages")]
+        unfinished.extend(self.stop_instance_actors().await);
         unfinished.extend(self.drain_mirror().await);
         if let Some((guide, _)) = &self.guide {
             guide.leave(self.config.memberlist.leave_timeout).await;

@@ -35,11 +35,11 @@ use crate::actors::diagnostics::problems::Severity;
 use crate::actors::diagnostics::user_panics;
 use crate::actors::gossip::propagation::Propagation;
 use crate::actors::membership::members::Members;
+#[cfg(feature = "messages")]
+use crate::actors::messages::sockets::Sockets;
 use crate::actors::migration::coordinator::shared::GuideShared;
 use crate::actors::migration::mirror::shared::MirrorLinks;
 use crate::actors::protocol::{ReloadConfig, RuntimeReloaded};
-#[cfg(feature = "messages")]
-use crate::actors::sharding::messages::sockets::Sockets;
 use crate::actors::sharding::registry::{Registry, board_codec};
 use crate::actors::supervision::supervisor::Tree;
 use crate::actors::system::file_locks::FileLocks;
@@ -139,7 +139,7 @@ impl System {
                 .ok()?
         });
         #[cfg(feature = "messages")]
-        let message_sockets = Sockets::new(&swim, tls.as_ref().map(|tls| tls.secure.clone()));
+        let message_tls = tls.as_ref().map(|tls| tls.secure.clone());
         let handshakes = tls.as_ref().map(|tls| tls.handshakes.clone());
         let certificate_expiries = Expiries::default();
         for monitor in monitors.into_iter().chain(tls.map(|tls| tls.certificates)) {
@@ -148,6 +148,7 @@ impl System {
         let gossip = sockets.map(|(transport, own)| {
             let meta = extras.meta;
             let dns_server = extras.dns_server;
+            let swim = swim.clone();
             start_gossip(&spawner, &config, swim, &codecs, &events, &members, transport, own, meta, dns_server)
         });
         let tracker = &config.memberlist.propagation_delay_tracker;
@@ -233,6 +234,13 @@ impl System {
         let read_runtime_config =
             runtime_config.as_ref().map(|(_, watcher)| Recipient::<ReloadConfig>::from(watcher.clone()));
         let store = store.used_by("application");
+        #[cfg(feature = "messages")]
+        let message_sockets = {
+            let mirror = mirror.cloned();
+            let single = store.kind();
+            let primary = move || mirror.as_ref().map_or(single, |mirror| mirror.status.load().primary);
+            Sockets::new(config.clone(), &swim, message_tls, Box::new(primary))
+        };
         let sharding = Arc::new(Registry {
             env: env.clone(),
             config: config.clone(),

@@ -13,14 +13,15 @@ use futures_util::future::Shared;
 use tokio::sync::oneshot;
 use tokio::task::coop::{Unconstrained, unconstrained};
 
-use super::pump::Running;
-use super::{StopShard, take};
+use super::StopShard;
+use super::host::ShardHost;
+use crate::actors::pump::{Running, take};
 
 /// The response to [`StopShard`]. It is ready once it was sent, even if the task has used up tokio's budget.
 pub(super) type Reply = Shared<Unconstrained<oneshot::Receiver<()>>>;
 
 /// Queues [`StopShard`] behind the actor's other messages.
-pub(super) fn send<A>(actor: &Running<A>, reason: StopReason) -> Reply
+pub(super) fn send<A>(actor: &Running<A, ShardHost>, reason: StopReason) -> Reply
 where
     A: Actor<Context = Context<A>> + Handler<StopShard>,
 {

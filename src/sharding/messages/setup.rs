@@ -3,21 +3,16 @@
 use std::fmt::{self, Display};
 use std::net::SocketAddr;
 
-use actix::dev::MessageResponse;
-use actix::{
-    Actor, AsyncContext as _, AtomicResponse, Context, Handler, MessageResult, ResponseActFuture, ResponseFuture, fut,
-};
-use annulus_core::sharding::frame::MAX_NAME;
+use actix::{Actor, Context, Handler};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use tokio::sync::oneshot::{self, error::TryRecvError};
 use tracing::Span;
 
-use crate::actors::sharding::messages::handler::{Outcome, Target};
-use crate::actors::sharding::messages::scope::{Handling, Scope, Scoped};
-use crate::actors::sharding::messages::sockets::Listener;
-use crate::actors::sharding::messages::trace::TraceHooks;
-use crate::sharding::actix_shards::take;
+use crate::actors::messages::InvalidSetting;
+use crate::actors::messages::actor::call_actor;
+use crate::actors::messages::handler::{Outcome, Target};
+use crate::actors::messages::sockets::Listener;
+use crate::actors::messages::trace::Tracing;
 use crate::sharding::{ActorsBuilder, OwnedShard, ShardMessage, Sharding, ShardingBuilder, ShardingError};
 
 impl ShardingBuilder {
@@ -80,7 +75,7 @@ impl ShardingBuilder {
         write: impl Fn(&Span) -> Vec<u8> + Send + Sync + 'static,
         read: impl Fn(&Span, &[u8]) + Send + Sync + 'static,
     ) -> Self {
-        self.messages.trace_hooks = Some(TraceHooks::new(Box::new(write), Box::new(read)));
+        self.messages.tracing = Tracing::across_nodes(Box::new(write), Box::new(read));
         self
     }
 
@@ -98,31 +93,17 @@ impl ShardingBuilder {
     }
 
     /// Validates the settings for messages, and opens the port if the table needs one.
-    pub(in crate::sharding) async fn open_port(
-        &self,
-        runs_shards: bool,
-    ) -> Result<Option<Listener>, (&'static str, String)> {
+    pub(in crate::sharding) async fn open_port(&self, runs_shards: bool) -> Result<Option<Listener>, InvalidSetting> {
         let settings = &self.messages;
-        let (registry, _) = self.ring.sharding();
-        if settings.max_count == 0 || settings.max_bytes == 0 {
-            return Err(("max_queued", "must not be 0".to_owned()));
-        }
-        if let Some(name) = settings.handlers.invalid_name() {
-            return Err(("handle", format!("needs distinct message names of 1 to {MAX_NAME} bytes, but got {name:?}")));
-        }
+        settings.validate()?;
         if !runs_shards || (settings.handlers.is_empty() && settings.listen.is_none()) {
             return Ok(None);
         }
-        if registry.sockets.is_weaker_than(&registry.config.memberlist) && !settings.allow_unauthenticated {
-            let reason = "is not set, but gossip is protected and the message port would not be. Set \
-                          memberlist.tls_enabled with verified certificates and tls_mode require, or call it";
-            return Err(("allow_unauthenticated", reason.to_owned()));
-        }
-        let own = &registry.config.node.address;
-        registry.sockets.listen(settings.listen, own).await.map(Some).map_err(|error| {
-            let place = settings.listen.map_or_else(|| format!("the host of {own}"), |address| address.to_string());
-            ("listen", format!("failed at {place}: {error}. Set it to a free port on an address of this machine"))
-        })
+        let sockets = &self.ring.sharding().0.sockets;
+        sockets.check_protection(settings)?;
+        let listener = sockets.listen(settings.listen, None).await;
+        let advice = "Set it to a free port on an address of this machine";
+        listener.map(Some).map_err(|failure| ("listen", format!("{failure}. {advice}")))
     }
 }
 
@@ -137,63 +118,6 @@ impl<A: Actor<Context = Context<A>>> ActorsBuilder<A> {
     {
         self.table.messages.handlers.add::<M>(call_actor::<A, M>);
         self
-    }
-}
-
-fn call_actor<A, M>(target: Target<'_>, message: M) -> Option<Outcome<M::Result>>
-where
-    A: Actor<Context = Context<A>> + Handler<M>,
-    M: ShardMessage,
-{
-    let Target::Actor(actor, context) = target else { return None };
-    let actor = actor.downcast_mut::<A>()?;
-    let context = context.downcast_mut::<Context<A>>()?;
-    let mut response = Some(Handler::handle(actor, message, context));
-    // A response that already is the result needs no channel.
-    if let Some(result) = take::<M::Result>(&mut response).or_else(|| Some(take::<MessageResult<M>>(&mut response)?.0))
-    {
-        return Some(Outcome::Ready(result));
-    }
-    let (sender, mut result) = oneshot::channel();
-    start_response::<A, M>(response, context, sender);
-    match result.try_recv() {
-        Err(TryRecvError::Empty) => Some(Outcome::Pending(result.map(Result::ok).boxed())),
-        finished => finished.ok().map(Outcome::Ready),
-    }
-}
-
-/// Passes a response to actix, so that its future runs in the scope of the current message.
-fn start_response<A, M>(
-    mut response: Option<<A as Handler<M>>::Result>,
-    context: &mut Context<A>,
-    sender: oneshot::Sender<M::Result>,
-) where
-    A: Actor<Context = Context<A>> + Handler<M>,
-    M: ShardMessage,
-{
-    let handling = Handling::current();
-    if let Some(future) = take::<ResponseActFuture<A, M::Result>>(&mut response) {
-        let future: ResponseActFuture<A, M::Result> = Box::pin(Scoped::new(future));
-        MessageResponse::<A, M>::handle(future, context, Some(sender));
-    } else if let Some(future) = take::<ResponseFuture<M::Result>>(&mut response) {
-        // This future runs in a task of its own, so its panic must not be recorded as the shard's.
-        Handling { name: None, ..handling }.set();
-        let future: ResponseFuture<M::Result> = Box::pin(Scoped::new(future));
-        MessageResponse::<A, M>::handle(future, context, Some(sender));
-    } else if let Some(atomic) = take::<AtomicResponse<A, M::Result>>(&mut response) {
-        // The future inside is private, so two more waits enclose it. actix runs the latest wait first.
-        context.wait(fut::wrap_future(async {
-            Handling::default().set();
-            Scope::set_span(Span::none());
-        }));
-        MessageResponse::<A, M>::handle(atomic, context, Some(sender));
-        let span = Span::current();
-        context.wait(fut::wrap_future(async move {
-            Handling { is_exclusive: true, ..handling }.set();
-            Scope::set_span(span);
-        }));
-    } else if let Some(response) = response {
-        MessageResponse::<A, M>::handle(response, context, Some(sender));
     }
 }
 

@@ -29,6 +29,9 @@ pub(crate) struct InstanceOptions {
     /// The application's feature versions, published in every ring.
     pub(crate) versions: BTreeMap<u64, u64>,
     pub(crate) shard_sizes: Option<ShardSizes>,
+    /// The names of the application's actors, by ring name.
+    #[cfg(feature = "messages")]
+    pub(crate) actors: BTreeMap<String, std::collections::BTreeSet<String>>,
 }
 
 /// Calls the hand-over callback while the instance is active: when other instances take over its keys, or when it gains

@@ -14,6 +14,8 @@ use parking_lot::Mutex;
 use super::range_change::RangeChange;
 use super::read_only::ReadOnlyFile;
 use crate::actors::diagnostics::events::EventHub;
+#[cfg(feature = "messages")]
+use crate::actors::instances::OwnActors;
 use crate::actors::membership::members::Members;
 use crate::actors::membership::shared::JoinState;
 use crate::actors::migration::mirror::shared::MirrorShared;
@@ -97,6 +99,9 @@ pub(crate) struct HeartbeatShared {
     /// The result of leaving the ring, once finished. An error names the write that failed and the cause.
     pub(crate) finished: watch::Sender<Option<Result<(), String>>>,
     pub(crate) counts: LifecycleMetrics,
+    /// The application's actors on this instance.
+    #[cfg(feature = "messages")]
+    pub(crate) actors: Arc<OwnActors>,
 }
 
 impl HeartbeatShared {
@@ -105,6 +110,19 @@ impl HeartbeatShared {
         let primary = self.mirror.as_ref().map_or_else(|| self.store.kind(), |mirror| mirror.status.load().primary);
         primary == StoreKind::Memberlist
             && self.joined.as_ref().is_some_and(|joined| *joined.borrow() == JoinState::Trying)
+    }
+
+    /// Returns the reason why the lifecycle must not begin: an actor of the application has not started, or the node
+    /// has shut down before that.
+    #[cfg(feature = "messages")]
+    pub(super) fn start_blocker(&self) -> Option<String> {
+        if self.durable.lock().is_some() {
+            return None;
+        }
+        if self.finished.borrow().is_some() {
+            return Some("the node shut down before the instance had registered".to_owned());
+        }
+        self.actors.missing().map(|name| format!("the application has not started the actor {name:?} yet"))
     }
 
     /// Returns `count`, or 0 once the instance has left.

@@ -1,27 +1,21 @@
 //! Sends one message to the owner of a shard, and follows the shard until the deadline.
 
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::task::Poll;
 use std::time::Duration;
 
 use annulus_core::backoff::Backoff;
-use annulus_core::sharding::StopReason;
-use annulus_core::sharding::frame::{MAX_NAME, Verb, from_payload};
-use tokio::sync::oneshot;
+use annulus_core::sharding::frame::Verb;
 use tokio::time::{Instant, timeout_at};
 
 use super::deferred::Tell;
-use super::handler::{Caller, Handler, ShardMessage, Unhandled, encode};
-use super::link::Outgoing;
-use super::mailbox::Mailbox;
-use super::portable::{DECODING_ADVICE, round_trip};
-use super::scope::Scope;
-use super::{Exchange, Fault, Kind};
+use super::{Exchange, Fault, IN_TRANSIT, Kind};
+use crate::actors::messages::ask::{LONGEST_TIMEOUT, Local, check_name, decode_reply, for_retry};
+use crate::actors::messages::handler::{ShardMessage, encode};
+use crate::actors::messages::link::Outgoing;
+use crate::actors::messages::portable::round_trip;
+use crate::actors::messages::scope::{Scope, Sender};
+use crate::actors::messages::trace::local_span;
 use crate::actors::sharding::table::{Table, Waiter};
-
-const LONGEST_TIMEOUT: Duration = Duration::from_secs(86_400);
 
 /// The delays between attempts. A change of the table ends a delay early.
 pub(super) const RETRY: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
@@ -45,24 +39,16 @@ pub(crate) async fn ask<M: ShardMessage>(
         call.send(None).await?;
     }
     loop {
-        if let Some((mailbox, handler)) = call.local::<M>() {
-            handler.check.run(table, M::NAME, &message, "message");
-            match ask_locally(&call, mailbox, handler, message).await? {
-                Ok(result) => {
-                    handler.check.run(table, M::NAME, &result, "reply");
-                    return Ok(result);
-                }
-                Err(Unhandled::SentBack(unhandled)) => message = unhandled,
-                Err(Unhandled::Shed) => return Err(Fault::SHED),
+        if let Some(local) = call.local::<M>() {
+            match local.ask(message, call.depth, call.deadline).await? {
+                Ok(result) => return Ok(result),
+                Err(unhandled) => message = unhandled,
             }
         }
         let request = call.prepare(Verb::ASK, &message)?;
         let response = call.send(request).await;
         if let Some(reply) = response.map_err(|fault| explain(fault, &message))? {
-            return from_payload(&reply).map_err(|error| {
-                let advice = "Check that the owner replies with the same type";
-                Fault::new(Kind::BadReply, format!("the reply cannot be decoded: {error}. {advice}. {DECODING_ADVICE}"))
-            });
+            return decode_reply(&reply);
         }
     }
 }
@@ -78,14 +64,14 @@ pub(crate) async fn tell<M: ShardMessage>(table: &Arc<Table>, shard: u32, mut me
         if call.follows_deferred() || (call.attempts > 0 && call.defers_tells()) {
             let deadline = Instant::now() + table.handoff_timeout;
             let tell =
-                Tell { name: M::NAME, payload: encode(&message, "message")?, context: table.trace_context(), deadline };
+                Tell { name: M::NAME, payload: encode(&message, "message")?, context: call.trace_context(), deadline };
             return call.exchange.defer(table, shard, tell);
         }
-        if let Some((mailbox, handler)) = call.local::<M>() {
+        if let Some(Local { ring, receiver, mailbox, handler }) = call.local::<M>() {
             // A tell outlives its call, so its size must count against the mailbox's limit.
             let bytes = encode(&message, "message")?.len();
-            handler.check.run(table, M::NAME, &message, "message");
-            let job = |message| handler.job(message, None, table.local_span(shard, Verb::TELL, M::NAME));
+            handler.check.run(ring, receiver, M::NAME, &message, "message");
+            let job = |message| handler.job(message, None, local_span(receiver, Verb::TELL, M::NAME));
             match mailbox.post(message, bytes, call.depth, None, job) {
                 Ok(_) => return Ok(()),
                 Err(rejected) => message = for_retry(rejected)?,
@@ -124,71 +110,6 @@ fn explain(fault: Fault, message: &impl ShardMessage) -> Fault {
     fault
 }
 
-/// Returns the handler's result, or the message if the shard does not run here.
-async fn ask_locally<M: ShardMessage>(
-    call: &Call<'_>,
-    mailbox: &Mailbox,
-    handler: &Handler<M>,
-    message: M,
-) -> Result<Result<M::Result, Unhandled<M>>, Fault> {
-    let (sender, mut reply) = oneshot::channel();
-    let span = || call.table.local_span(call.shard, Verb::ASK, M::NAME);
-    let job = |message| handler.job(message, Some(Caller::Local { sender, deadline: call.deadline }), span());
-    let mut posted = match mailbox.post(message, size_of::<M>(), call.depth, Some(call.deadline), job) {
-        Ok(id) => Posted { mailbox, id: Some(id) },
-        Err(rejected) => return for_retry(rejected).map(Unhandled::SentBack).map(Err),
-    };
-    // An owner on this thread usually replies during this pause, and the call then needs no timer.
-    requeue().await;
-    let result = match reply.try_recv() {
-        Err(oneshot::error::TryRecvError::Empty) => match timeout_at(call.deadline, reply).await {
-            Ok(result) => result.ok(),
-            Err(_) if posted.withdraw() => {
-                mailbox.record_missed_deadline();
-                return Err(Fault::EXPIRED);
-            }
-            Err(_) => return Err(Fault::TIMEOUT),
-        },
-        result => result.ok(),
-    };
-    posted.id = None;
-    result.ok_or(Fault::NO_REPLY)
-}
-
-fn for_retry<M>((message, fault): (M, Fault)) -> Result<M, Fault> {
-    if fault.kind == Kind::Unavailable { Ok(message) } else { Err(fault) }
-}
-
-/// Moves the task to the end of its run queue. Unlike `yield_now`, this does not make the runtime poll its sockets.
-fn requeue() -> impl Future<Output = ()> {
-    let mut has_paused = false;
-    poll_fn(move |cx| {
-        if std::mem::replace(&mut has_paused, true) {
-            return Poll::Ready(());
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-}
-
-/// A local ask, which is withdrawn if its caller stops waiting.
-struct Posted<'a> {
-    mailbox: &'a Mailbox,
-    id: Option<u64>,
-}
-
-impl Posted<'_> {
-    fn withdraw(&mut self) -> bool {
-        self.id.take().and_then(|id| self.mailbox.withdraw(id)).is_some()
-    }
-}
-
-impl Drop for Posted<'_> {
-    fn drop(&mut self) {
-        self.withdraw();
-    }
-}
-
 /// The state of a call across its attempts.
 struct Call<'a> {
     table: &'a Arc<Table>,
@@ -199,8 +120,7 @@ struct Call<'a> {
     is_timed: bool,
     deadline: Instant,
     name: &'static str,
-    /// Set if a shard makes the call.
-    sender: Option<Scope>,
+    sender: Sender,
     depth: u8,
     /// The number of failed attempts.
     attempts: u32,
@@ -214,18 +134,13 @@ impl<'a> Call<'a> {
         if shard >= table.shards {
             return Err(Fault::new(Kind::UnknownShard, format!("the table has the shards 0 to {}", table.shards - 1)));
         }
-        if name.len() > MAX_NAME {
-            return Err(Fault::new(Kind::UnknownMessage, format!("a name has at most {MAX_NAME} bytes")));
-        }
+        check_name(name)?;
         let exchange = table.messages.get().ok_or(Fault::CLOSED)?;
         let began = Instant::now();
         let deadline = began + timeout.min(LONGEST_TIMEOUT);
 
-        let sender = Scope::current();
-        if let Some(sender) = &sender {
-            sender.mailbox.calls.fetch_add(1, Ordering::Relaxed);
-        }
-        let depth = sender.as_ref().map_or(0, |sender| sender.handling.depth.saturating_add(1));
+        let sender = Sender::current();
+        let depth = sender.depth();
         Ok(Self {
             table,
             exchange,
@@ -244,12 +159,12 @@ impl<'a> Call<'a> {
 
     /// Returns `true` if the sender is a stopping shard of this table, which must not wait for shards in transit.
     fn defers_tells(&self) -> bool {
-        let Some(Scope { run, mailbox, handling, .. }) = &self.sender else { return false };
+        let Some(Scope { stop: Some(stop), mailbox, handling, .. }) = &self.sender.0 else { return false };
         let is_loop = handling.is_tell && handling.depth >= TELL_LOOP_DEPTH;
         (is_loop || !mailbox.is_open())
-            && self.exchange.mailboxes.get(run.shard as usize).is_some_and(|own| Arc::ptr_eq(own, mailbox))
+            && self.exchange.mailboxes.get(mailbox.shard as usize).is_some_and(|own| Arc::ptr_eq(own, mailbox))
             // After a shutdown, no instance is left to receive the tell.
-            && run.reason.get() != Some(&StopReason::Shutdown)
+            && !stop.is_shutdown()
     }
 
     /// Returns `true` if sending the message now could overtake a deferred tell of the same sender.
@@ -259,6 +174,10 @@ impl<'a> Call<'a> {
 
     fn owner(&self) -> Option<Arc<str>> {
         self.table.owners.load().owner_of_shard(self.shard).map(|owner| owner.id.clone())
+    }
+
+    fn trace_context(&self) -> Vec<u8> {
+        self.exchange.settings.tracing.context(self.table.receiver(self.shard))
     }
 
     const fn request(&self, verb: Verb, payload: Vec<u8>, context: Vec<u8>) -> Outgoing {
@@ -274,9 +193,10 @@ impl<'a> Call<'a> {
     }
 
     /// Returns the shard's mailbox and the handler for `M`, if the shard runs on this node.
-    fn local<M: ShardMessage>(&self) -> Option<(&'a Mailbox, &'a Handler<M>)> {
+    fn local<M: ShardMessage>(&self) -> Option<Local<'a, M>> {
         let mailbox = self.exchange.mailboxes.get(self.shard as usize).filter(|mailbox| mailbox.is_open())?;
-        Some((mailbox, self.exchange.settings.handlers.by_type()?))
+        let handler = self.exchange.settings.handlers.by_type()?;
+        Some(Local { ring: &self.table.ring, receiver: self.table.receiver(self.shard), mailbox, handler })
     }
 
     /// Returns the owner's id and the request for it, or `None` while the shard is in transit. A type without a local
@@ -285,14 +205,14 @@ impl<'a> Call<'a> {
         let Self { table, exchange, .. } = *self;
         let needs_link = |id: &Arc<str>| *id != table.own_id || exchange.settings.handlers.by_type::<M>().is_none();
         let Some(owner) = self.owner().filter(needs_link) else { return Ok(None) };
-        Ok(Some((owner, self.request(verb, encode(message, "message")?, table.trace_context()))))
+        Ok(Some((owner, self.request(verb, encode(message, "message")?, self.trace_context()))))
     }
 
     /// Sends a request and returns the reply. Returns `None` when it is time for another attempt.
     async fn send(&mut self, request: Option<(Arc<str>, Outgoing)>) -> Result<Option<Vec<u8>>, Fault> {
         let result = match request {
             Some((owner, request)) => self.exchange.request(self.table, &owner, request).await,
-            None => Err(Fault::IN_TRANSIT),
+            None => Err(IN_TRANSIT),
         };
         match result {
             Err(fault) if fault.kind == Kind::Unavailable => Box::pin(self.back_off(fault)).await.map(|()| None),
@@ -301,7 +221,7 @@ impl<'a> Call<'a> {
     }
 
     async fn back_off(&mut self, fault: Fault) -> Result<(), Fault> {
-        if self.table.ended.is_cancelled() || self.exchange.tasks.is_closed() {
+        if self.table.ended.is_cancelled() || self.exchange.tasks.has_ended() {
             return Err(Fault::CLOSED);
         }
         if self.waiter.is_none() {
@@ -310,7 +230,7 @@ impl<'a> Call<'a> {
         }
 
         self.attempts += 1;
-        let is_exclusive = self.sender.as_ref().is_some_and(|sender| sender.handling.is_exclusive);
+        let is_exclusive = self.sender.0.as_ref().is_some_and(|sender| sender.handling.is_exclusive);
         if is_exclusive && self.attempts.is_multiple_of(ATTEMPTS_PER_LEVEL) {
             self.depth = self.depth.saturating_add(1);
         }
@@ -326,9 +246,6 @@ impl Drop for Call<'_> {
     fn drop(&mut self) {
         if self.is_timed {
             self.exchange.ask_durations.observe(self.began.elapsed());
-        }
-        if let Some(sender) = &self.sender {
-            sender.mailbox.calls.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }

@@ -63,7 +63,7 @@ impl Exchange {
     pub(super) fn defer(self: &Arc<Self>, table: &Arc<Table>, shard: u32, tell: Tell) -> Result<(), Fault> {
         let is_queued = self.deferred.0.send_if_modified(|queues| {
             let queue = queues.entry(shard).or_insert_with(|| {
-                self.spawn(self.clone().send_deferred(table.clone(), shard));
+                self.tasks.spawn(self.clone().send_deferred(table.clone(), shard));
                 Queue::default()
             });
             let has_room = queue.tells.len() < self.settings.max_count && queue.bytes < self.settings.max_bytes;

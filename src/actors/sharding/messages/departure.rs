@@ -9,7 +9,7 @@ use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep_until};
 
 use super::Exchange;
-use super::link::Outgoing;
+use crate::actors::messages::link::Outgoing;
 use crate::actors::sharding::table::Table;
 
 /// The interval between rounds of requests, and the time limit of each. The last round must fit into the second by

@@ -18,8 +18,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::call::RETRY;
-use super::link::Outgoing;
 use super::{Exchange, Fault, Kind};
+use crate::actors::messages::link::Outgoing;
 use crate::actors::sharding::run::Run;
 use crate::actors::sharding::table::Table;
 

@@ -6,35 +6,27 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use tracing::Span;
 
-use super::handler::Target;
-use super::mailbox::{Mailbox, Queued};
-use super::scope::{Handling, Scope};
+use crate::actors::messages::handler::Target;
+use crate::actors::messages::mailbox::Mailbox;
+use crate::actors::messages::scope::{Handling, Scope, ShardStop};
+use crate::actors::messages::unfinished::Unfinished;
 use crate::actors::sharding::run::{Run, Ticket};
-use crate::actors::sharding::slice::{Slice, when_woken};
 use crate::actors::sharding::table::Table;
+use crate::actors::slice::{Slice, when_woken};
 
 pub(crate) struct Inbox {
     table: Arc<Table>,
     run: Arc<Run>,
     mailbox: Arc<Mailbox>,
-    /// The unfinished asynchronous handlers.
-    handlers: FuturesUnordered<BoxFuture<'static, Finished>>,
+    handlers: Unfinished,
     unfinished_tells: usize,
     stage: Stage,
     drained: CancellationToken,
-}
-
-/// The message of an asynchronous handler that has ended.
-struct Finished {
-    bytes: usize,
-    handling: Handling,
 }
 
 enum Stage {
@@ -63,47 +55,28 @@ impl Inbox {
             began
         })));
         let drained = run.delay_stop();
-        Some(Self { table, run, mailbox, handlers: FuturesUnordered::new(), unfinished_tells: 0, stage, drained })
+        Some(Self { table, run, mailbox, handlers: Unfinished::default(), unfinished_tells: 0, stage, drained })
     }
 
     /// Returns the scope in which the shard's code and [`Inbox::deliver`] must run.
     pub(crate) fn scope(&self) -> Scope {
-        Scope {
-            run: self.run.clone(),
-            mailbox: self.mailbox.clone(),
-            handling: Handling::default(),
-            span: Span::none(),
-        }
+        Scope::new(self.mailbox.clone(), Some(self.run.clone()))
     }
 
     /// Handles the next message, or returns `false` if there is none. Call [`Inbox::poll`] before the task yields.
     pub(crate) fn deliver(&mut self, cx: &Context<'_>, target: Target<'_>) -> bool {
         let Some(queued) = self.mailbox.pop(cx) else { return false };
-        let handling = queued.handling(matches!(target, Target::Task(_)));
-        let Queued { job, bytes, .. } = queued;
         self.run.meter.messages.fetch_add(1, Ordering::Relaxed);
-
-        handling.set();
-        match job.run(target, &self.mailbox) {
-            Some(handler) => {
-                self.mailbox.hold(bytes, handling.depth);
-                self.unfinished_tells += usize::from(handling.is_tell);
-                self.handlers.push(handler.map(move |()| Finished { bytes, handling }).boxed());
-            }
+        match self.handlers.start(&self.mailbox, queued, target) {
+            Some(handling) => self.unfinished_tells += usize::from(handling.is_tell),
             None => self.run.meter.advance(),
-        }
-        if !handling.is_exclusive {
-            Handling::default().set();
         }
         true
     }
 
     /// Advances the asynchronous handlers and the drain. Returns `true` if a handler is unfinished.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> bool {
-        while !self.handlers.is_empty()
-            && let Poll::Ready(Some(Finished { bytes, handling })) = self.handlers.poll_next_unpin(cx)
-        {
-            self.mailbox.finish(bytes, handling.depth);
+        while let Some(handling) = self.handlers.next_finished(&self.mailbox, cx) {
             self.unfinished_tells -= usize::from(handling.is_tell);
             if handling.is_exclusive {
                 Handling::default().set();
@@ -136,7 +109,7 @@ impl Inbox {
         let served = inbox.as_ref().and_then(|inbox| inbox.table.served[inbox.run.shard as usize].load_full());
         let Some((mut inbox, served)) = inbox.zip(served) else { return task.await };
         let mut task = pin!(task);
-        let mut slice = Slice::new(&served.run);
+        let mut slice = Slice::new(served.run.clock.clone());
         let mut scope = Some(inbox.scope());
         let mut poll = |cx: &mut Context<'_>| {
             slice.begin(cx);

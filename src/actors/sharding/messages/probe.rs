@@ -10,8 +10,8 @@ use annulus_core::sharding::frame::Frame;
 use annulus_core::sharding::{Endpoint, Input};
 use tokio::time::{Instant, timeout_at};
 
-use super::connection::{Connection, unexpected_frame};
-use super::sockets::Sockets;
+use crate::actors::messages::connection::{Connection, unexpected_frame};
+use crate::actors::messages::sockets::Sockets;
 use crate::actors::sharding::table::Table;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

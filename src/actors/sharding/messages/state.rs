@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulus_core::sharding::frame::{from_payload, to_payload};
 use annulus_core::sharding::transfer::MAX_STATE;
-use annulus_core::sharding::{Source, State};
+use annulus_core::sharding::{Source, State, StopReason};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::fetch::{Fetch, Fetched};
+use crate::actors::messages::scope::ShardStop;
 use crate::actors::sharding::run::{Run, Ticket};
 
 /// How long a shard may take to decode its state after it has loaded. A task can only do so once it runs.
@@ -59,6 +60,16 @@ pub(crate) struct RunState {
     has_served: bool,
 }
 
+impl ShardStop for Run {
+    fn has_handed_over(&self) -> bool {
+        self.has_stop_signal() && self.state.get().is_some_and(|state| state.lock().is_final)
+    }
+
+    fn is_shutdown(&self) -> bool {
+        self.reason.get() == Some(&StopReason::Shutdown)
+    }
+}
+
 impl Run {
     pub(crate) fn take_state<T: DeserializeOwned>(&self) -> Result<T, StateError> {
         let mut state = self.state.get().ok_or(StateError::NoPort)?.lock();
@@ -75,11 +86,6 @@ impl Run {
             Err(_) => state.received = Some(Ok(bytes)),
         }
         decoded
-    }
-
-    /// Returns `true` if further updates would be missing from the next run's state.
-    pub(super) fn has_handed_over(&self) -> bool {
-        self.has_stop_signal() && self.state.get().is_some_and(|state| state.lock().is_final)
     }
 
     /// Stores a state for the next run.
@@ -137,7 +143,7 @@ impl Ticket {
         let table = self.table.clone();
         let run = self.run.clone();
         let sender = Arc::clone(exchange);
-        exchange.spawn(async move {
+        exchange.tasks.spawn(async move {
             let _ = timeout(DECODE_TIME, settled.cancelled()).await;
             let failure = run.state.get().and_then(|state| state.lock().undecoded.take());
             if let Some(cause) = &failure {

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Kind;
+use crate::actors::messages::mailbox::Traffic;
 use crate::actors::sharding::table::Table;
 use crate::histogram::HistogramSnapshot;
 
@@ -27,18 +28,6 @@ const ERROR_LABELS: [(Kind, &str); 12] = [
 
 /// The numbers of failed calls, in the order of [`ERROR_LABELS`].
 pub(super) type ErrorCounts = [AtomicU64; ERROR_LABELS.len()];
-
-/// One shard's figures on this node.
-pub(crate) struct Traffic {
-    pub(crate) shard: u32,
-    pub(crate) is_running: bool,
-    /// The messages that all runs have begun to handle.
-    pub(crate) handled: u64,
-    /// The number and the size of the queued and the unfinished messages.
-    pub(crate) messages: usize,
-    pub(crate) bytes: usize,
-    pub(crate) state_bytes: usize,
-}
 
 impl Table {
     pub(crate) fn count_error(&self, kind: Kind) {

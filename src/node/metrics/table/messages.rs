@@ -6,7 +6,7 @@ use super::super::view::{NodeView, labelled};
 use super::super::{Metric, Sample};
 use super::shards::{SHARD, TABLE};
 use super::{counter, gauge, histogram};
-use crate::actors::sharding::messages::traffic::Traffic;
+use crate::actors::messages::mailbox::Traffic;
 use crate::actors::sharding::table::Table;
 
 pub(super) static METRICS: &[Metric] = &[

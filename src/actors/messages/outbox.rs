@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::mailbox::Mailbox;
 use super::{Fault, Kind};
 
-pub(super) struct Outbox {
+pub(crate) struct Outbox {
     max_bytes: usize,
     state: Mutex<State>,
 }
@@ -22,11 +22,11 @@ struct State {
 }
 
 impl Outbox {
-    pub(super) fn new(max_bytes: usize) -> Arc<Self> {
+    pub(crate) fn new(max_bytes: usize) -> Arc<Self> {
         Arc::new(Self { max_bytes, state: Mutex::default() })
     }
 
-    pub(super) fn respond(&self, id: u64, result: Result<&[u8], &Fault>) {
+    pub(crate) fn respond(&self, id: u64, result: Result<&[u8], &Fault>) {
         let mut state = self.state.lock();
         response(id, result).encode(&mut state.frames);
         let writer = state.writer.take();
@@ -37,17 +37,17 @@ impl Outbox {
     }
 
     /// Returns `true` if the peer reads too slowly. Its requests are then neither read nor handled.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.state.lock().frames.len() >= self.max_bytes
     }
 
     /// Returns `true` if no [`Responder`] is left.
-    pub(super) fn has_all_responses(self: &Arc<Self>) -> bool {
+    pub(crate) fn has_all_responses(self: &Arc<Self>) -> bool {
         Arc::strong_count(self) == 1
     }
 
     /// Moves the frames to the empty buffer `into`. If there are none, the task is woken when one arrives.
-    pub(super) fn take(&self, cx: &Context<'_>, into: &mut Vec<u8>) {
+    pub(crate) fn take(&self, cx: &Context<'_>, into: &mut Vec<u8>) {
         let mut state = self.state.lock();
         match state.frames.is_empty() {
             true => state.writer = Some(cx.waker().clone()),
@@ -56,7 +56,7 @@ impl Outbox {
     }
 }
 
-pub(super) fn response<'a>(id: u64, result: Result<&'a [u8], &'a Fault>) -> Frame<'a> {
+pub(crate) fn response<'a>(id: u64, result: Result<&'a [u8], &'a Fault>) -> Frame<'a> {
     match result {
         Ok(payload) => Frame::Reply(id, payload),
         Err(fault) => Frame::Failure(id, fault.kind, fault.text.as_bytes()),
@@ -64,20 +64,20 @@ pub(super) fn response<'a>(id: u64, result: Result<&'a [u8], &'a Fault>) -> Fram
 }
 
 /// The obligation to respond to a peer's ask. Dropping it reports that the outcome is unknown.
-pub(super) struct Responder {
+pub(crate) struct Responder {
     outbox: Arc<Outbox>,
     id: u64,
-    pub(super) deadline: Instant,
+    pub(crate) deadline: Instant,
     has_responded: bool,
 }
 
 impl Responder {
-    pub(super) fn new(outbox: &Arc<Outbox>, id: u64, deadline: Instant) -> Self {
+    pub(crate) fn new(outbox: &Arc<Outbox>, id: u64, deadline: Instant) -> Self {
         Self { outbox: outbox.clone(), id, deadline, has_responded: false }
     }
 
     /// Returns the responder if the ask should be handled now. Otherwise responds with the reason.
-    pub(super) fn admit(self, mailbox: &Mailbox) -> Option<Self> {
+    pub(crate) fn admit(self, mailbox: &Mailbox) -> Option<Self> {
         if Instant::now() >= self.deadline {
             mailbox.record_missed_deadline();
             self.respond(Err(&Fault::EXPIRED));
@@ -89,7 +89,7 @@ impl Responder {
         None
     }
 
-    pub(super) fn respond(mut self, result: Result<&[u8], &Fault>) {
+    pub(crate) fn respond(mut self, result: Result<&[u8], &Fault>) {
         self.outbox.respond(self.id, result);
         self.has_responded = true;
     }

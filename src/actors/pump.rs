@@ -8,7 +8,6 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{self, Poll};
 
 use actix::dev::channel::{AddressReceiver, channel};
@@ -17,34 +16,53 @@ use actix::{Actor, ActorContext as _, ActorFuture, Addr, AsyncContext as _, Cont
 use futures_util::{FutureExt as _, StreamExt as _};
 
 #[cfg(feature = "messages")]
-use crate::actors::sharding::messages::{handler::Target, inbox::Inbox, scope::Scope};
-use crate::actors::sharding::run::{Run, Ticket};
-use crate::actors::sharding::slice::Slice;
+use super::messages::scope::Scope;
+use super::slice::{Slice, SliceClock};
+
+/// The shard or the instance that an actor runs for, with its messages from other nodes.
+pub(crate) trait Host: 'static {
+    type Clock: SliceClock;
+
+    fn clock(&self) -> Self::Clock;
+
+    /// Returns the scope in which the actor must run.
+    #[cfg(feature = "messages")]
+    fn scope(&self) -> Option<Scope>;
+
+    /// Handles the next ask or tell, or returns `false` if there is none.
+    fn deliver(&mut self, actor: &mut dyn Any, context: &mut dyn Any, cx: &task::Context<'_>) -> bool;
+
+    /// Called before the actor handles a message that was sent to its address.
+    fn begin_envelope(&self) {}
+
+    /// Called at the end of each poll. `is_receptive` is `true` if the actor was ready for another message.
+    fn end_poll(&mut self, cx: &mut task::Context<'_>, is_receptive: bool);
+}
 
 /// An actor with its context. The future completes when the actor stops, and dropping it stops the actor.
-pub(super) struct Running<A: Actor<Context = Context<A>>> {
+pub(crate) struct Running<A: Actor<Context = Context<A>>, H: Host> {
     actor: ContextFut<A, Context<A>>,
-    shared: Rc<RefCell<Shared<A>>>,
+    shared: Rc<RefCell<Shared<A, H>>>,
     #[cfg(feature = "messages")]
     scope: Option<Scope>,
 }
 
-struct Shared<A: Actor> {
+struct Shared<A: Actor, H: Host> {
     envelopes: AddressReceiver<A>,
     /// These come before the messages in `envelopes`.
     queued: VecDeque<Envelope<A>>,
     /// Alternates, so that neither source of messages starves the other.
     is_inbox_turn: bool,
-    run: Arc<Run>,
-    slice: Slice,
+    host: H,
+    slice: Slice<H::Clock>,
     /// Whether the actor was ready for another message at the end of this poll.
     is_receptive: bool,
-    #[cfg(feature = "messages")]
-    inbox: Option<Inbox>,
 }
 
-impl<A: Actor<Context = Context<A>>> Running<A> {
-    pub(super) fn new(ticket: &Ticket, actor: A) -> (Self, Addr<A>) {
+impl<A: Actor<Context = Context<A>>, H: Host> Running<A, H> {
+    pub(crate) fn new(host: H, actor: A) -> (Self, Addr<A>) {
+        #[cfg(feature = "messages")]
+        let scope = host.scope();
         let mut context = Context::<A>::new();
         let (sender, envelopes) = channel(context.parts().capacity());
         *context.parts() = ContextParts::new(envelopes.sender_producer());
@@ -52,18 +70,14 @@ impl<A: Actor<Context = Context<A>>> Running<A> {
             envelopes,
             queued: VecDeque::new(),
             is_inbox_turn: false,
-            run: ticket.run.clone(),
-            slice: Slice::new(&ticket.run),
+            slice: Slice::new(host.clock()),
+            host,
             is_receptive: false,
-            #[cfg(feature = "messages")]
-            inbox: Inbox::open(ticket),
         }));
         context.spawn(Pump(shared.clone()));
         // actix would stop an actor without futures before a cancelled pump can be replaced.
         context.spawn(fut::wrap_future(std::future::pending::<()>()));
 
-        #[cfg(feature = "messages")]
-        let scope = shared.borrow().inbox.as_ref().map(Inbox::scope);
         let running = Self {
             actor: context.into_future(actor),
             shared,
@@ -74,14 +88,14 @@ impl<A: Actor<Context = Context<A>>> Running<A> {
     }
 
     /// Queues an envelope behind the messages that were sent so far. Poll the actor afterwards.
-    pub(super) fn enqueue(&self, envelope: Envelope<A>) {
+    pub(crate) fn enqueue(&self, envelope: Envelope<A>) {
         let Shared { envelopes, queued, .. } = &mut *self.shared.borrow_mut();
         queued.extend(std::iter::from_fn(|| envelopes.next().now_or_never().flatten()));
         queued.push_back(envelope);
     }
 }
 
-impl<A: Actor<Context = Context<A>>> Future for Running<A> {
+impl<A: Actor<Context = Context<A>>, H: Host> Future for Running<A, H> {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<()> {
@@ -100,15 +114,13 @@ impl<A: Actor<Context = Context<A>>> Future for Running<A> {
 
         let mut shared = self.shared.borrow_mut();
         shared.slice.end();
-        let is_working = !std::mem::take(&mut shared.is_receptive);
-        #[cfg(feature = "messages")]
-        let is_working = shared.inbox.as_mut().is_some_and(|inbox| inbox.poll(cx)) || is_working;
-        shared.run.meter.set_working(is_working);
+        let is_receptive = std::mem::take(&mut shared.is_receptive);
+        shared.host.end_poll(cx, is_receptive);
         stopped
     }
 }
 
-impl<A: Actor<Context = Context<A>>> Drop for Running<A> {
+impl<A: Actor<Context = Context<A>>, H: Host> Drop for Running<A, H> {
     fn drop(&mut self) {
         // Dropping the context polls the actor once more, and a second panic would abort the process.
         if std::thread::panicking() {
@@ -118,9 +130,9 @@ impl<A: Actor<Context = Context<A>>> Drop for Running<A> {
 }
 
 /// A future inside the actor's context. Like a mailbox, it is not polled while the actor waits.
-struct Pump<A: Actor>(Rc<RefCell<Shared<A>>>);
+struct Pump<A: Actor, H: Host>(Rc<RefCell<Shared<A, H>>>);
 
-impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
+impl<A: Actor<Context = Context<A>>, H: Host> ActorFuture<A> for Pump<A, H> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, actor: &mut A, context: &mut Context<A>, cx: &mut task::Context<'_>) -> Poll<()> {
@@ -131,9 +143,9 @@ impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
         while (has_inbox || has_envelopes) && !context.waiting() && shared.slice.admits(cx) {
             shared.is_inbox_turn = has_inbox && !(has_envelopes && shared.is_inbox_turn);
             if shared.is_inbox_turn {
-                has_inbox = shared.deliver(actor, context, cx);
+                has_inbox = shared.host.deliver(actor, context, cx);
             } else if let Poll::Ready(Some(mut envelope)) = shared.poll_envelope(cx) {
-                shared.run.meter.advance();
+                shared.host.begin_envelope();
                 envelope.handle(actor, context);
             } else {
                 has_envelopes = false;
@@ -144,21 +156,16 @@ impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
     }
 }
 
-impl<A: Actor> Shared<A> {
+impl<A: Actor, H: Host> Shared<A, H> {
     fn poll_envelope(&mut self, cx: &mut task::Context<'_>) -> Poll<Option<Envelope<A>>> {
         match self.queued.pop_front() {
             Some(envelope) => Poll::Ready(Some(envelope)),
             None => self.envelopes.poll_next_unpin(cx),
         }
     }
+}
 
-    /// Handles the next ask or tell, or returns `false` if there is none.
-    #[cfg_attr(not(feature = "messages"), allow(unused_variables, reason = "there is no inbox"))]
-    fn deliver(&mut self, actor: &mut dyn Any, context: &mut dyn Any, cx: &task::Context<'_>) -> bool {
-        #[cfg(feature = "messages")]
-        if let Some(inbox) = &mut self.inbox {
-            return inbox.deliver(cx, Target::Actor(actor, context));
-        }
-        false
-    }
+/// Takes the value out of `option` if that is an `Option<T>`.
+pub(crate) fn take<T: 'static>(option: &mut dyn Any) -> Option<T> {
+    option.downcast_mut::<Option<T>>()?.take()
 }

@@ -8,14 +8,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::handler::encode;
+use super::trace::Receiver;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-use crate::actors::sharding::table::Table;
+use crate::actors::ring::watcher::shared::RingShared;
 
-pub(super) const ENCODING_ADVICE: &str =
+pub(crate) const ENCODING_ADVICE: &str =
     "Values travel between nodes as CBOR, whose integers have 64 bits. Send a larger u128 or i128 as a string";
 
-pub(super) const DECODING_ADVICE: &str = "Values travel between nodes as CBOR. Under #[serde(tag)], untagged or \
+pub(crate) const DECODING_ADVICE: &str = "Values travel between nodes as CBOR. Under #[serde(tag)], untagged or \
     flatten, Serde cannot decode 128-bit integers, or types with a binary form such as IpAddr. Remove the attribute, \
     or send the field as a string";
 
@@ -23,7 +24,7 @@ pub(super) const DECODING_ADVICE: &str = "Values travel between nodes as CBOR. U
 const CHECKED_VALUES: u32 = 1000;
 
 /// Encodes and decodes a message or a reply, and explains a failure.
-pub(super) fn round_trip<T: Serialize + DeserializeOwned>(value: &T, noun: &str) -> Result<(), String> {
+pub(crate) fn round_trip<T: Serialize + DeserializeOwned>(value: &T, noun: &str) -> Result<(), String> {
     let attempt = || {
         let payload = encode(value, noun).map_err(|fault| fault.text.into_owned())?;
         from_payload::<T>(&payload)
@@ -35,20 +36,31 @@ pub(super) fn round_trip<T: Serialize + DeserializeOwned>(value: &T, noun: &str)
 
 /// Checks the first local messages and replies of one handler, in debug builds.
 #[derive(Default)]
-pub(super) struct LocalCheck(AtomicU32);
+pub(crate) struct LocalCheck(AtomicU32);
 
 impl LocalCheck {
     #[inline]
-    pub(super) fn run<T: Serialize + DeserializeOwned>(&self, table: &Table, name: &str, value: &T, noun: &str) {
+    pub(crate) fn run<T: Serialize + DeserializeOwned>(
+        &self,
+        ring: &RingShared,
+        to: Receiver<'_>,
+        name: &str,
+        value: &T,
+        noun: &str,
+    ) {
         if !cfg!(debug_assertions) || self.0.load(Ordering::Relaxed) >= CHECKED_VALUES {
             return;
         }
         self.0.fetch_add(1, Ordering::Relaxed);
         if let Err(reason) = round_trip(value, noun) {
             self.0.store(CHECKED_VALUES, Ordering::Relaxed);
-            let subject = format!("{}/{name}", table.subject);
-            let text = format!("shard table {}: message {name:?} would fail with a remote owner: {reason}", table.name);
-            table.problems.raise(ProblemCode::ShardMessageLocalOnly, &subject, Severity::Warning, text);
+            let (kind, receiver) = match to {
+                Receiver::Shard { table, .. } => ("shard table", table),
+                Receiver::Actor(actor) => ("actor", actor),
+            };
+            let subject = format!("{}/{receiver}/{name}", ring.name);
+            let text = format!("{kind} {receiver}: message {name:?} would fail with a remote owner: {reason}");
+            ring.events.raise(ProblemCode::ShardMessageLocalOnly, &subject, Severity::Warning, text);
         }
     }
 }

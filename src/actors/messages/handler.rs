@@ -22,7 +22,8 @@ use super::outbox::{Outbox, Responder};
 use super::portable::{ENCODING_ADVICE, LocalCheck};
 use super::{Fault, Kind};
 
-/// A message that can be sent to the owner of a key on any node. The message and its result travel as CBOR.
+/// A message that can be sent to the owner of a key, or to the [actor of an instance](crate::instances), on any node.
+/// The message and its result travel as CBOR.
 ///
 /// # Types that cannot travel
 ///
@@ -43,7 +44,7 @@ pub trait ShardMessage:
     const NAME: &'static str;
 }
 
-/// The part of a running shard that a handler works on.
+/// The part of a running receiver that a handler works on.
 pub(crate) enum Target<'a> {
     /// An actor and its context.
     Actor(&'a mut dyn Any, &'a mut dyn Any),
@@ -60,19 +61,19 @@ pub(crate) enum Outcome<R> {
 /// Returns `None` if there will be no result.
 type HandlerFn<M> = dyn Fn(Target<'_>, M) -> Option<Outcome<<M as Message>::Result>> + Send + Sync;
 
-pub(super) struct Handler<M: ShardMessage> {
+pub(crate) struct Handler<M: ShardMessage> {
     call: Arc<HandlerFn<M>>,
-    pub(super) check: LocalCheck,
+    pub(crate) check: LocalCheck,
 }
 
 impl<M: ShardMessage> Handler<M> {
-    pub(super) fn job(&self, message: M, caller: Option<Caller<M>>, span: Span) -> Box<dyn Job> {
+    pub(crate) fn job(&self, message: M, caller: Option<Caller<M>>, span: Span) -> Box<dyn Job> {
         Box::new(TypedJob { handler: self.call.clone(), message, caller, span })
     }
 }
 
 /// A [`Handler`] of any message type.
-pub(super) trait AnyHandler: Any + Send + Sync {
+pub(crate) trait AnyHandler: Any + Send + Sync {
     /// Decodes a peer's message and queues it. `span` gets the name of the message.
     fn receive(
         &self,
@@ -104,11 +105,11 @@ impl<M: ShardMessage> AnyHandler for Handler<M> {
     }
 }
 
-/// A table's handlers, with the names of their messages.
+/// A receiver's handlers, with the names of their messages.
 pub(crate) struct Handlers(Vec<(&'static str, Box<dyn AnyHandler>)>);
 
 impl Handlers {
-    pub(super) const NONE: Self = Self(Vec::new());
+    pub(crate) const NONE: Self = Self(Vec::new());
 
     pub(crate) fn add<M: ShardMessage>(
         &mut self,
@@ -127,12 +128,15 @@ impl Handlers {
         self.0.iter().map(|(name, _)| *name).find(|name| !(1..=MAX_NAME).contains(&name.len()) || !seen.insert(*name))
     }
 
-    pub(super) fn by_type<M: ShardMessage>(&self) -> Option<&Handler<M>> {
+    pub(crate) fn by_type<M: ShardMessage>(&self) -> Option<&Handler<M>> {
         self.0.iter().find_map(|(_, handler)| (&**handler as &dyn Any).downcast_ref())
     }
 
-    pub(super) fn by_name(&self, name: &[u8]) -> Option<&dyn AnyHandler> {
-        self.0.iter().find(|(known, _)| known.as_bytes() == name).map(|(_, handler)| &**handler)
+    pub(crate) fn by_name(&self, name: &[u8]) -> Result<&dyn AnyHandler, Fault> {
+        match self.0.iter().find(|(known, _)| known.as_bytes() == name) {
+            Some((_, handler)) => Ok(&**handler),
+            None => Err(Fault::fixed(Kind::UnknownMessage, "no handler is registered for this name")),
+        }
     }
 }
 
@@ -143,7 +147,7 @@ impl fmt::Debug for Handlers {
 }
 
 /// Encodes a message or a reply.
-pub(super) fn encode(value: &impl Serialize, noun: &str) -> Result<Vec<u8>, Fault> {
+pub(crate) fn encode(value: &impl Serialize, noun: &str) -> Result<Vec<u8>, Fault> {
     match to_payload(value) {
         Ok(payload) if payload.len() <= MAX_MESSAGE => Ok(payload),
         Ok(payload) => Err(Fault::new(
@@ -157,13 +161,13 @@ pub(super) fn encode(value: &impl Serialize, noun: &str) -> Result<Vec<u8>, Faul
 }
 
 /// The sender of an ask.
-pub(super) enum Caller<M: ShardMessage> {
+pub(crate) enum Caller<M: ShardMessage> {
     Local { sender: oneshot::Sender<Result<M::Result, Unhandled<M>>>, deadline: Instant },
     Remote(Responder),
 }
 
 /// The fate of a local ask that did not reach its handler.
-pub(super) enum Unhandled<M> {
+pub(crate) enum Unhandled<M> {
     /// The caller may send the message again.
     SentBack(M),
     Shed,
@@ -182,7 +186,7 @@ impl<M: ShardMessage> Caller<M> {
 }
 
 /// A queued message of any type.
-pub(super) trait Job: Send {
+pub(crate) trait Job: Send {
     /// Calls the handler. If the result is not ready, returns a future that waits for it and replies.
     fn run(self: Box<Self>, target: Target<'_>, mailbox: &Mailbox) -> Option<BoxFuture<'static, ()>>;
 
@@ -193,10 +197,10 @@ pub(super) trait Job: Send {
     /// Returns the deadline of an ask.
     fn deadline(&self) -> Option<Instant>;
 
-    /// Refuses an ask, because the shard is overloaded.
+    /// Refuses an ask, because the receiver is overloaded.
     fn shed(self: Box<Self>);
 
-    /// Lets the caller send the message to the shard's next run.
+    /// Lets the caller send the message to the receiver's next run.
     fn send_back(self: Box<Self>);
 }
 
@@ -252,7 +256,7 @@ impl<M: ShardMessage> Job for TypedJob<M> {
     fn send_back(self: Box<Self>) {
         match self.caller {
             Some(Caller::Local { sender, .. }) => drop(sender.send(Err(Unhandled::SentBack(self.message)))),
-            Some(Caller::Remote(responder)) => responder.respond(Err(&Fault::IN_TRANSIT)),
+            Some(Caller::Remote(responder)) => responder.respond(Err(&Fault::NOT_RUNNING)),
             None => {}
         }
     }

@@ -1,22 +1,21 @@
-//! The connection that carries a table's requests to one peer. Large states use a second one.
+//! The queue and the connection that carry requests to one peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::io;
-use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use annulus_core::sharding::Endpoint;
 use annulus_core::sharding::frame::{Frame, MAX_WHOLE_STATE, Request, RequestId, Verb};
-use annulus_core::sharding::{Endpoint, Input, ShardTable};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::connection::{Connection, HANDSHAKE_TIMEOUT, unexpected_frame};
-use super::{Exchange, Fault, Kind};
-use crate::actors::sharding::slice::when_woken;
-use crate::actors::sharding::table::Table;
+use super::sockets::Sockets;
+use super::{Fault, Kind};
 use crate::transport::secure::Refusal;
 
 /// The maximum number of requests that wait for one peer.
@@ -29,43 +28,25 @@ const BATCH_BYTES: usize = 64 << 10;
 const SMALL_BYTES: usize = 8 << 10;
 
 /// How long a failed link rejects requests before a new one replaces it.
-const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-
-/// The interval at which a link checks its peer's claim while no shard moves.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 const PING: Request<'static> = Request { id: 0, verb: Verb::PING, shard: 0, timeout_ms: 0, name: &[], payload: &[] };
 
-/// The links by instance id.
-#[derive(Default)]
-pub(super) struct Links {
-    messages: LinkMap,
-    states: LinkMap,
-}
-
-type LinkMap = Mutex<BTreeMap<Arc<str>, Arc<Link>>>;
-
-impl Links {
-    fn carrying(&self, verb: Verb) -> &LinkMap {
-        if matches!(verb, Verb::READ_STATE | Verb::FETCH_STATE) { &self.states } else { &self.messages }
-    }
-}
-
 /// A request to send.
-pub(super) struct Outgoing {
-    pub(super) verb: Verb,
-    pub(super) shard: u32,
-    pub(super) depth: u8,
-    pub(super) deadline: Instant,
-    pub(super) name: &'static str,
-    pub(super) payload: Vec<u8>,
+pub(crate) struct Outgoing {
+    pub(crate) verb: Verb,
+    pub(crate) shard: u32,
+    pub(crate) depth: u8,
+    pub(crate) deadline: Instant,
+    pub(crate) name: &'static str,
+    pub(crate) payload: Vec<u8>,
     /// The trace context, or nothing.
-    pub(super) context: Vec<u8>,
+    pub(crate) context: Vec<u8>,
 }
 
 impl Outgoing {
     /// Creates a request that carries no message of the application.
-    pub(super) const fn internal(verb: Verb, shard: u32, deadline: Instant, payload: Vec<u8>) -> Self {
+    pub(crate) const fn internal(verb: Verb, shard: u32, deadline: Instant, payload: Vec<u8>) -> Self {
         Self { verb, shard, depth: 0, deadline, name: "", payload, context: Vec::new() }
     }
 
@@ -107,11 +88,17 @@ impl Unsent {
     }
 }
 
-type Response = Result<Vec<u8>, Fault>;
+pub(crate) type Response = Result<Vec<u8>, Fault>;
 
-struct Link {
-    endpoint: Endpoint,
+/// The end of a connection: the peer's declaration that it handles no more requests, or an error.
+pub(crate) type End = io::Result<Fault>;
+
+/// The requests to one process. A task of the link's owner connects it, carries its requests, and ends it.
+pub(crate) struct Link {
+    pub(crate) endpoint: Endpoint,
     state: Mutex<State>,
+    /// Set while the peer leaves a ping unanswered.
+    is_silent: AtomicBool,
 }
 
 #[derive(Default)]
@@ -164,44 +151,36 @@ impl State {
     }
 }
 
-impl Exchange {
-    /// Sends a request to an instance once, and waits for the response until the request's deadline.
-    pub(super) async fn request(self: &Arc<Self>, table: &Arc<Table>, to: &str, request: Outgoing) -> Response {
-        let link = self.link(table, to, request.verb)?;
+impl Link {
+    pub(crate) fn new(endpoint: Endpoint) -> Self {
+        Self { endpoint, state: Mutex::default(), is_silent: AtomicBool::new(false) }
+    }
+
+    /// Creates a link that counts as silent until it has connected.
+    pub(crate) fn silent(endpoint: Endpoint) -> Self {
+        Self { is_silent: AtomicBool::new(true), ..Self::new(endpoint) }
+    }
+
+    pub(crate) fn is_silent(&self) -> bool {
+        self.is_silent.load(Ordering::Relaxed)
+    }
+
+    /// Sends a request once, and waits for the response until the request's deadline.
+    pub(crate) async fn request(&self, request: Outgoing, max_bytes: usize) -> Response {
         let deadline = request.deadline;
         let (sender, response) = oneshot::channel();
-        let mut queued = Queued { id: Some(link.queue(request, sender, self.settings.max_bytes)?), link: &link };
+        let mut queued = Queued { id: Some(self.queue(request, sender, max_bytes)?), link: self };
         // The timer belongs to the caller, so that the deadline also holds while the link's thread is blocked.
         match timeout_at(deadline, response).await {
             Ok(response) => {
                 queued.id = None;
                 response.unwrap_or(Err(Fault::NO_REPLY))
             }
-            Err(_) if queued.withdraw() => Err(link.fault(Kind::Unavailable, "nothing could be sent by the deadline")),
-            Err(_) => Err(link.fault(Kind::Timeout, Fault::TIMEOUT.text)),
+            Err(_) if queued.withdraw() => Err(self.fault(Kind::Unavailable, "nothing could be sent by the deadline")),
+            Err(_) => Err(self.fault(Kind::Timeout, Fault::TIMEOUT.text)),
         }
     }
 
-    fn link(self: &Arc<Self>, table: &Arc<Table>, id: &str, verb: Verb) -> Result<Arc<Link>, Fault> {
-        let mut links = self.links.carrying(verb).lock();
-        if let Some(link) = links.get(id) {
-            return Ok(link.clone());
-        }
-        let endpoint = table.machine.lock().endpoint(id).ok_or_else(|| {
-            Fault::new(
-                Kind::Unsupported,
-                format!("instance {id} has no message port; upgrade it, or register its handlers"),
-            )
-        })?;
-        let link = Arc::new(Link { endpoint, state: Mutex::default() });
-        links.insert(link.endpoint.peer.id.clone(), link.clone());
-        drop(links);
-        self.spawn(Driver { link: link.clone(), verb, exchange: self.clone(), table: Arc::downgrade(table) }.run());
-        Ok(link)
-    }
-}
-
-impl Link {
     fn queue(&self, request: Outgoing, caller: oneshot::Sender<Response>, max_bytes: usize) -> Result<u64, Fault> {
         let mut state = self.state.lock();
         if let Some(fault) = &state.closed {
@@ -249,21 +228,33 @@ impl Link {
         Some((caller, was_sent))
     }
 
-    /// Returns the unsent messages whose shard has another owner to their callers, which then send them there. Only the
-    /// link's task may call this, so that no message is sent meanwhile.
-    fn return_misdirected(&self, owners: &ShardTable) {
-        let is_misdirected = |request: &Outgoing| {
-            matches!(request.verb, Verb::ASK | Verb::TELL)
-                && owners.owner_of_shard(request.shard).is_some_and(|owner| owner.id != self.endpoint.peer.id)
-        };
+    /// Fails the unsent requests that `select` picks. Only the link's task may call this, so that no request is sent
+    /// meanwhile.
+    pub(crate) fn return_unsent(&self, select: impl Fn(&Outgoing) -> bool, fault: &Fault) {
         let state = self.state.lock();
         let unsent = state.pending.iter().filter(|(id, _)| !state.was_sent(**id));
-        let ids: Vec<u64> = unsent.filter(|(_, (request, _))| is_misdirected(request)).map(|(id, _)| *id).collect();
+        let ids: Vec<u64> = unsent.filter(|(_, (request, _))| select(request)).map(|(id, _)| *id).collect();
         drop(state);
 
         for (caller, _) in ids.into_iter().filter_map(|id| self.remove(id)) {
-            let _ = caller.send(Err(Fault::IN_TRANSIT));
+            let _ = caller.send(Err(fault.clone()));
         }
+    }
+
+    /// Fails all requests, now and in future, because the connection has ended. Returns the fault of later requests.
+    pub(crate) fn end(&self, end: End) -> Fault {
+        let (fault, if_sent) = match end {
+            Ok(farewell) => (farewell.clone(), farewell.kind),
+            Err(error) => (self.io_fault(&error), Kind::Interrupted),
+        };
+        self.close(&fault, if_sent);
+        self.is_silent.store(false, Ordering::Relaxed);
+        fault
+    }
+
+    /// Fails all requests, because the link's task is gone.
+    pub(crate) fn abandon(&self) {
+        self.close(&Fault::CLOSED, Kind::Interrupted);
     }
 
     /// Fails all requests. Those that may have reached the peer get the kind `if_sent`.
@@ -276,7 +267,7 @@ impl Link {
         }
     }
 
-    fn fault(&self, kind: Kind, text: impl std::fmt::Display) -> Fault {
+    pub(crate) fn fault(&self, kind: Kind, text: impl std::fmt::Display) -> Fault {
         Fault::new(kind, format!("instance {}, port {}: {text}", self.endpoint.peer.id, self.endpoint.port))
     }
 
@@ -290,6 +281,56 @@ impl Link {
             Frame::Reply(id, payload) => Ok((id, Ok(payload.to_vec()))),
             Frame::Failure(id, kind, text) => Ok((id, Err(self.fault(kind, String::from_utf8_lossy(text))))),
             _ => Err(unexpected_frame()),
+        }
+    }
+
+    /// Connects, and waits until the peer has confirmed that it is the wanted one.
+    pub(crate) async fn connect(&self, sockets: &Sockets) -> Result<Connection, End> {
+        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+        let handshake = async {
+            let mut connection = Connection::open(sockets, &self.endpoint, deadline).await?;
+            let (_, response) = connection.receive(0, |frame| self.response(frame)).await??;
+            io::Result::Ok(response.map(|_| connection))
+        };
+        match timeout_at(deadline, handshake).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(Ok(connection)) => Ok(connection),
+            Ok(Err(rejection)) => Err(Ok(rejection)),
+            Err(error) => Err(Err(error)),
+        }
+    }
+
+    /// Carries requests until the connection ends.
+    pub(crate) async fn carry(&self, mut connection: Connection) -> End {
+        poll_fn(|cx| self.poll(&mut connection, cx)).await
+    }
+
+    fn poll(&self, connection: &mut Connection, cx: &mut Context<'_>) -> Poll<End> {
+        // Read first, so that nothing is written to a connection that is known to be closed.
+        if let Poll::Ready(end) = self.poll_responses(connection, cx) {
+            return Poll::Ready(end);
+        }
+        if connection.has_ticked(cx)? {
+            connection.queue(Frame::Request(PING));
+        }
+        self.is_silent.store(connection.has_missed_ping(), Ordering::Relaxed);
+        ready!(connection.poll_write(cx, |cx, into| self.take(cx, into)))?;
+        Poll::Pending
+    }
+
+    fn poll_responses(&self, connection: &mut Connection, cx: &mut Context<'_>) -> Poll<End> {
+        loop {
+            match connection.next_frame(MAX_WHOLE_STATE)? {
+                Some(Frame::Close) => {
+                    return Poll::Ready(Ok(self.fault(Kind::Unavailable, "it has closed its message port")));
+                }
+                Some(frame) => {
+                    let (id, response) = self.response(frame)?;
+                    if let Some((caller, _)) = self.remove(RequestId::decode(id).number) {
+                        let _ = caller.send(response);
+                    }
+                }
+                None => ready!(connection.poll_read(cx))?,
+            }
         }
     }
 }
@@ -310,99 +351,5 @@ impl Queued<'_> {
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
         self.withdraw();
-    }
-}
-
-/// A link's task. It outlives the node, so that calls in progress finish while the application shuts down.
-struct Driver {
-    link: Arc<Link>,
-    /// The verb of the request that opened the link.
-    verb: Verb,
-    exchange: Arc<Exchange>,
-    table: Weak<Table>,
-}
-
-impl Driver {
-    async fn run(self) {
-        let ended = tokio::select! {
-            biased;
-            ended = self.converse() => ended,
-            () = when_woken(self.follow_table()) => Err(io::Error::other("the process has been replaced")),
-        };
-        if ended.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
-            && let Some(table) = self.table.upgrade()
-        {
-            table.send(Input::PortClosed(self.link.endpoint.incarnation));
-        }
-        match ended {
-            Ok(farewell) => self.link.close(&farewell, farewell.kind),
-            Err(error) => self.link.close(&self.link.io_fault(&error), Kind::Interrupted),
-        }
-        sleep(RECONNECT_DELAY).await;
-    }
-
-    /// Lets unsent messages follow their shards, and returns when the instance has another process. A machine that has
-    /// vanished does not close its connections.
-    async fn follow_table(&self) {
-        let endpoint = &self.link.endpoint;
-        let is_current =
-            |table: &Arc<Table>| table.machine.lock().endpoint(&endpoint.peer.id).as_ref() == Some(endpoint);
-        while let Some(table) = self.table.upgrade().filter(is_current) {
-            let mut changes = table.changed.subscribe();
-            self.link.return_misdirected(&table.owners.load());
-            drop(table);
-            let _ = timeout(CHECK_INTERVAL, changes.changed()).await;
-        }
-    }
-
-    /// Carries requests until the peer declares that it handles no more of them, and returns its reason.
-    async fn converse(&self) -> io::Result<Fault> {
-        let link = &self.link;
-        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-        let handshake = async {
-            let mut connection = Connection::open(&self.exchange.sockets, &link.endpoint, deadline).await?;
-            let (_, response) = connection.receive(0, |frame| link.response(frame)).await??;
-            io::Result::Ok(response.map(|_| connection))
-        };
-        match timeout_at(deadline, handshake).await?? {
-            Ok(mut connection) => poll_fn(|cx| self.poll(&mut connection, cx)).await,
-            Err(rejection) => Ok(rejection),
-        }
-    }
-
-    fn poll(&self, connection: &mut Connection, cx: &mut Context<'_>) -> Poll<io::Result<Fault>> {
-        // Read first, so that nothing is written to a connection that is known to be closed.
-        if let Poll::Ready(end) = self.poll_responses(connection, cx) {
-            return Poll::Ready(end);
-        }
-        if connection.has_ticked(cx)? {
-            connection.queue(Frame::Request(PING));
-        }
-        ready!(connection.poll_write(cx, |cx, into| self.link.take(cx, into)))?;
-        Poll::Pending
-    }
-
-    fn poll_responses(&self, connection: &mut Connection, cx: &mut Context<'_>) -> Poll<io::Result<Fault>> {
-        loop {
-            match connection.next_frame(MAX_WHOLE_STATE)? {
-                Some(Frame::Close) => {
-                    return Poll::Ready(Ok(self.link.fault(Kind::Unavailable, "it has left the table")));
-                }
-                Some(frame) => {
-                    let (id, response) = self.link.response(frame)?;
-                    if let Some((caller, _)) = self.link.remove(RequestId::decode(id).number) {
-                        let _ = caller.send(response);
-                    }
-                }
-                None => ready!(connection.poll_read(cx))?,
-            }
-        }
-    }
-}
-
-impl Drop for Driver {
-    fn drop(&mut self) {
-        self.link.close(&Fault::CLOSED, Kind::Interrupted);
-        self.exchange.links.carrying(self.verb).lock().remove(&self.link.endpoint.peer.id);
     }
 }

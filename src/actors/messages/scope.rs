@@ -1,4 +1,4 @@
-//! Tracks the shard and the message on whose behalf the current thread runs.
+//! Tracks the receiver and the message on whose behalf the current thread runs.
 //!
 //! A call from outside any shard has the *depth* 0, and a handler's calls are one level deeper than its message. A
 //! draining shard that awaits a call admits only messages that are deeper than its shallowest unfinished one. That
@@ -8,26 +8,36 @@
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use actix::{Actor, ActorFuture};
 use tracing::Span;
 
 use super::mailbox::Mailbox;
-use crate::actors::sharding::run::Run;
 
 thread_local! {
     static CURRENT: RefCell<Option<Scope>> = const { RefCell::new(None) };
     static PANICKED: Cell<Option<&'static str>> = const { Cell::new(None) };
 }
 
+/// The progress of a shard's stop.
+pub(crate) trait ShardStop: Send + Sync {
+    /// Returns `true` if further updates would be missing from the state that the shard has handed over.
+    fn has_handed_over(&self) -> bool;
+
+    /// Returns `true` if the shard stops without a next owner.
+    fn is_shutdown(&self) -> bool;
+}
+
 #[derive(Clone)]
 pub(crate) struct Scope {
-    pub(super) run: Arc<Run>,
-    pub(super) mailbox: Arc<Mailbox>,
-    pub(super) handling: Handling,
+    /// `None` for the actor of an instance.
+    pub(crate) stop: Option<Arc<dyn ShardStop>>,
+    pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) handling: Handling,
     /// Entered together with the scope.
-    pub(super) span: Span,
+    span: Span,
 }
 
 /// The message that is being handled. The default stands for a shard's other code.
@@ -56,7 +66,11 @@ impl Handling {
 }
 
 impl Scope {
-    pub(super) fn current() -> Option<Self> {
+    pub(crate) fn new(mailbox: Arc<Mailbox>, stop: Option<Arc<dyn ShardStop>>) -> Self {
+        Self { stop, mailbox, handling: Handling::default(), span: Span::none() }
+    }
+
+    fn current() -> Option<Self> {
         CURRENT.with_borrow(Clone::clone)
     }
 
@@ -90,9 +104,39 @@ impl Scope {
         self.span.with_subscriber(|(id, subscriber)| subscriber.exit(id));
     }
 
-    /// Returns the name of the message whose handler caused the panic that this thread has just caught.
-    pub(crate) fn take_panicked() -> Option<&'static str> {
-        PANICKED.take()
+    /// Describes the panic that this thread has just caught, with the message whose handler caused it.
+    pub(crate) fn describe_panic(panic: &str) -> String {
+        let place = PANICKED.take().map(|name| format!(" while handling the message {name:?}"));
+        format!("panicked{}: {panic}", place.unwrap_or_default())
+    }
+}
+
+/// The scope that makes a call, if there is one. The call counts as awaited until this is dropped.
+pub(crate) struct Sender(pub(crate) Option<Scope>);
+
+impl Sender {
+    #[inline]
+    pub(crate) fn current() -> Self {
+        let scope = Scope::current();
+        if let Some(scope) = &scope {
+            scope.mailbox.calls.fetch_add(1, Ordering::Relaxed);
+        }
+        Self(scope)
+    }
+
+    /// Returns the depth of the call.
+    #[inline]
+    pub(crate) fn depth(&self) -> u8 {
+        self.0.as_ref().map_or(0, |scope| scope.handling.depth.saturating_add(1))
+    }
+}
+
+impl Drop for Sender {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(scope) = &self.0 {
+            scope.mailbox.calls.fetch_sub(1, Ordering::Relaxed);
+        }
     }
 }
 
@@ -144,7 +188,7 @@ impl<A: Actor, F: ActorFuture<A> + Unpin> ActorFuture<A> for Scoped<F> {
             return Poll::Pending;
         }
         let result = ready!(Scope::enter(scope, || Pin::new(future).poll(actor, context, cx)));
-        *is_late = scope.as_ref().is_some_and(|scope| scope.run.has_handed_over());
+        *is_late = scope.as_ref().and_then(|scope| scope.stop.as_ref()).is_some_and(|stop| stop.has_handed_over());
         if *is_late { Poll::Pending } else { Poll::Ready(result) }
     }
 }

@@ -15,7 +15,7 @@ use super::sockets::Sockets;
 use crate::transport::Stream;
 
 /// The time limit for connecting, for TLS and for the first exchange of frames together.
-pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The interval of the client's pings, and the number of intervals without input after which a connection is closed.
 const TICK: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ const READ_SIZE: usize = 16 << 10;
 /// The capacity that an empty buffer keeps.
 const KEPT_CAPACITY: usize = 128 << 10;
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: Box<dyn Stream>,
     input: Vec<u8>,
     decoded: usize,
@@ -38,21 +38,21 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(stream: Box<dyn Stream>) -> Self {
+    pub(crate) fn new(stream: Box<dyn Stream>) -> Self {
         let mut ticks = interval_at(Instant::now() + TICK, TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self { stream, input: Vec::new(), decoded: 0, output: Vec::new(), written: 0, ticks, silent_ticks: 0 }
     }
 
     /// Connects to a peer's message port and sends the greeting. The next frame is the peer's response.
-    pub(super) async fn open(sockets: &Sockets, endpoint: &Endpoint, deadline: Instant) -> io::Result<Self> {
+    pub(crate) async fn open(sockets: &Sockets, endpoint: &Endpoint, deadline: Instant) -> io::Result<Self> {
         let mut connection = Self::new(sockets.connect(endpoint, deadline).await?);
         connection.send(Frame::Hello(endpoint.incarnation, sockets.label())).await?;
         Ok(connection)
     }
 
     /// Returns the next frame if all of it has been read.
-    pub(super) fn next_frame(&mut self, max_payload: usize) -> io::Result<Option<Frame<'_>>> {
+    pub(crate) fn next_frame(&mut self, max_payload: usize) -> io::Result<Option<Frame<'_>>> {
         let decoded = Frame::decode(&self.input[self.decoded..], max_payload).map_err(io::Error::other)?;
         let Some((frame, size)) = decoded else { return Ok(None) };
         self.decoded += size;
@@ -60,7 +60,7 @@ impl Connection {
     }
 
     /// Reads more input. The end of the stream is an error.
-    pub(super) fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.input.drain(..std::mem::take(&mut self.decoded));
         if self.input.is_empty() {
             self.input.shrink_to(KEPT_CAPACITY);
@@ -74,7 +74,7 @@ impl Connection {
     }
 
     /// Waits for the next frame, and passes it to `read`.
-    pub(super) async fn receive<T>(&mut self, max_payload: usize, read: impl FnOnce(Frame<'_>) -> T) -> io::Result<T> {
+    pub(crate) async fn receive<T>(&mut self, max_payload: usize, read: impl FnOnce(Frame<'_>) -> T) -> io::Result<T> {
         loop {
             if let Some(frame) = self.next_frame(max_payload)? {
                 return Ok(read(frame));
@@ -83,12 +83,12 @@ impl Connection {
         }
     }
 
-    pub(super) fn queue(&mut self, frame: Frame<'_>) {
+    pub(crate) fn queue(&mut self, frame: Frame<'_>) {
         frame.encode(&mut self.output);
     }
 
     /// Writes the queued frames, and then those that `refill` puts into the emptied buffer, until it adds none.
-    pub(super) fn poll_write(
+    pub(crate) fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
         mut refill: impl FnMut(&Context<'_>, &mut Vec<u8>),
@@ -110,13 +110,18 @@ impl Connection {
         }
     }
 
-    pub(super) async fn send(&mut self, frame: Frame<'_>) -> io::Result<()> {
+    pub(crate) async fn send(&mut self, frame: Frame<'_>) -> io::Result<()> {
         self.queue(frame);
         poll_fn(|cx| self.poll_write(cx, |_, _| ())).await
     }
 
+    /// Returns `true` if nothing has arrived for a whole interval after a ping.
+    pub(crate) const fn has_missed_ping(&self) -> bool {
+        self.silent_ticks > 1
+    }
+
     /// Returns `true` once in each interval, and an error if the peer has been silent for too long.
-    pub(super) fn has_ticked(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
+    pub(crate) fn has_ticked(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
         let before = self.silent_ticks;
         while self.ticks.poll_tick(cx).is_ready() {
             self.silent_ticks += 1;
@@ -128,6 +133,6 @@ impl Connection {
     }
 }
 
-pub(super) fn unexpected_frame() -> io::Error {
+pub(crate) fn unexpected_frame() -> io::Error {
     io::Error::other("received an unexpected frame")
 }

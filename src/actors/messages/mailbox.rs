@@ -1,4 +1,4 @@
-//! The bounded queue of one shard's messages.
+//! The bounded queue of the messages to one shard, or to the actor of an instance.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -10,15 +10,15 @@ use tokio::time::Instant;
 
 use super::handler::Job;
 use super::scope::Handling;
-use super::traffic::Traffic;
 use super::{Fault, Kind, Settings};
 
-pub(super) struct Mailbox {
-    shard: u32,
+pub(crate) struct Mailbox {
+    /// The number by which requests address the receiver.
+    pub(crate) shard: u32,
     /// The number of calls that the shard's code is waiting for.
-    pub(super) calls: AtomicUsize,
+    pub(crate) calls: AtomicUsize,
     /// The size of the state that the latest run received.
-    pub(super) state_bytes: AtomicUsize,
+    pub(crate) state_bytes: AtomicUsize,
     max_count: usize,
     max_bytes: usize,
     /// Stays set during a drain. Up to date only while `state` is locked.
@@ -101,21 +101,33 @@ impl State {
     }
 }
 
-pub(super) struct Queued {
+/// One shard's figures on this node.
+pub(crate) struct Traffic {
+    pub(crate) shard: u32,
+    pub(crate) is_running: bool,
+    /// The messages that all runs have begun to handle.
+    pub(crate) handled: u64,
+    /// The number and the size of the queued and the unfinished messages.
+    pub(crate) messages: usize,
+    pub(crate) bytes: usize,
+    pub(crate) state_bytes: usize,
+}
+
+pub(crate) struct Queued {
     id: u64,
     depth: u8,
-    pub(super) bytes: usize,
-    pub(super) job: Box<dyn Job>,
+    pub(crate) bytes: usize,
+    pub(crate) job: Box<dyn Job>,
 }
 
 impl Queued {
-    pub(super) fn handling(&self, is_exclusive: bool) -> Handling {
+    pub(crate) fn handling(&self, is_exclusive: bool) -> Handling {
         Handling { name: Some(self.job.name()), depth: self.depth, is_tell: !self.job.has_caller(), is_exclusive }
     }
 }
 
 impl Mailbox {
-    pub(super) fn new(shard: u32, settings: &Settings) -> Self {
+    pub(crate) fn new(shard: u32, settings: &Settings) -> Self {
         Self {
             shard,
             calls: AtomicUsize::new(0),
@@ -128,13 +140,13 @@ impl Mailbox {
     }
 
     #[inline]
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.is_open.load(Ordering::Relaxed)
     }
 
     /// Queues the job that `pack` makes of a message, and returns its id. Returns the message if it is not admitted.
     /// Only an ask has a deadline.
-    pub(super) fn post<M>(
+    pub(crate) fn post<M>(
         &self,
         message: M,
         bytes: usize,
@@ -145,12 +157,12 @@ impl Mailbox {
         let mut state = self.state.lock();
         let may_be_awaited = || depth > 0 && self.calls.load(Ordering::Relaxed) > 0 && state.has_shallower_than(depth);
         if !self.is_open() || (state.is_draining && !may_be_awaited()) {
-            return Err((message, Fault::IN_TRANSIT));
+            return Err((message, Fault::NOT_RUNNING));
         }
         if state.queue.len() + state.unfinished >= self.max_count || state.bytes >= self.max_bytes {
             return Err((
                 message,
-                Fault::fixed(Kind::Full, "the shard's mailbox is full; send less, or raise max_queued"),
+                Fault::fixed(Kind::Full, "the receiver's mailbox is full; send less, or raise max_queued"),
             ));
         }
         if state.shedder.is_some() && state.sheds(deadline) {
@@ -175,7 +187,7 @@ impl Mailbox {
     }
 
     /// Removes a message if it is still queued.
-    pub(super) fn withdraw(&self, id: u64) -> Option<Queued> {
+    pub(crate) fn withdraw(&self, id: u64) -> Option<Queued> {
         let mut state = self.state.lock();
         let index = state.queue.binary_search_by_key(&id, |queued| queued.id).ok()?;
         state.queue.remove(index).inspect(|queued| state.bytes -= queued.bytes)
@@ -183,7 +195,7 @@ impl Mailbox {
 
     /// Begins to shed load, because an ask has expired in the queue.
     #[cold]
-    pub(super) fn record_missed_deadline(&self) {
+    pub(crate) fn record_missed_deadline(&self) {
         self.state.lock().shedder.get_or_insert_with(|| Shedder::new(Instant::now().into_std()));
     }
 
@@ -195,7 +207,7 @@ impl Mailbox {
     }
 
     /// Returns the oldest message. If there is none, the task is woken when one arrives.
-    pub(super) fn pop(&self, cx: &Context<'_>) -> Option<Queued> {
+    pub(crate) fn pop(&self, cx: &Context<'_>) -> Option<Queued> {
         let mut state = self.state.lock();
         if state.gives_way_below.is_some() && state.gives_way() {
             state.receiver = Some(cx.waker().clone());
@@ -216,26 +228,26 @@ impl Mailbox {
     }
 
     /// Counts a popped message against the limits until [`Mailbox::finish`] is called.
-    pub(super) fn hold(&self, bytes: usize, depth: u8) {
+    pub(crate) fn hold(&self, bytes: usize, depth: u8) {
         let mut state = self.state.lock();
         state.unfinished += 1;
         *state.unfinished_by_depth.entry(depth).or_default() += 1;
         state.bytes += bytes;
     }
 
-    pub(super) fn finish(&self, bytes: usize, depth: u8) {
+    pub(crate) fn finish(&self, bytes: usize, depth: u8) {
         let mut state = self.state.lock();
         state.unfinished -= 1;
         *state.unfinished_by_depth.entry(depth).or_default() -= 1;
         state.bytes -= bytes;
     }
 
-    pub(super) fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         let state = self.state.lock();
         state.queue.is_empty() && state.unfinished == 0
     }
 
-    pub(super) fn backlog(&self) -> Backlog {
+    pub(crate) fn backlog(&self) -> Backlog {
         let state = self.state.lock();
         Backlog {
             tells: state.queue.iter().filter(|queued| !queued.job.has_caller()).count(),
@@ -247,7 +259,7 @@ impl Mailbox {
 
     /// Sets whether a backlog of tells waits for that of a neighbour. A shard that keeps up with its messages does not
     /// wait, and a mailbox that is less than half full stays so.
-    pub(super) fn give_way(&self, gives_way: bool) {
+    pub(crate) fn give_way(&self, gives_way: bool) {
         let mut state = self.state.lock();
         let half = self.max_count / 2;
         let limit = if state.queue.len() < half { half } else { usize::MAX };
@@ -259,7 +271,7 @@ impl Mailbox {
         }
     }
 
-    pub(super) fn traffic(&self) -> Traffic {
+    pub(crate) fn traffic(&self) -> Traffic {
         let state = self.state.lock();
         Traffic {
             shard: self.shard,
@@ -272,7 +284,7 @@ impl Mailbox {
     }
 
     /// Admits messages for a new run.
-    pub(super) fn open(&self) {
+    pub(crate) fn open(&self) {
         let mut state = self.state.lock();
         *state = State { last_id: state.last_id, handled: state.handled, ..State::default() };
         self.is_open.store(true, Ordering::Relaxed);
@@ -280,24 +292,24 @@ impl Mailbox {
 
     /// Returns the queued asks to their callers. Tells stay, because they were confirmed. From now on, admits only
     /// messages that the remaining handlers may be [waiting for](super::scope).
-    pub(super) fn drain(&self) {
+    pub(crate) fn drain(&self) {
         self.remove(|queued| queued.job.has_caller());
         self.give_way(false);
     }
 
     /// Admits all messages again after [`Mailbox::drain`].
-    pub(super) fn resume(&self) {
+    pub(crate) fn resume(&self) {
         self.state.lock().is_draining = false;
     }
 
     /// Like [`Mailbox::drain`], but admits no more messages.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.is_open.store(false, Ordering::Relaxed);
         self.drain();
     }
 
     /// Closes the mailbox and empties it. Returns the number of tells that are lost.
-    pub(super) fn clear(&self) -> usize {
+    pub(crate) fn clear(&self) -> usize {
         self.close();
         self.remove(|_| true)
     }

@@ -1,4 +1,4 @@
-//! Shares a thread fairly between the shards that run on it.
+//! Shares a thread fairly between the shards and actors that run on it.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -11,16 +11,21 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
-use super::run::Run;
-use super::table::LeaseClock;
-
 /// A shard yields its thread after this many messages or this time, whichever comes first.
 const MESSAGES: u32 = 128;
 const TIME: Duration = Duration::from_millis(1);
 
-/// The work that a shard may do in one poll of its task.
-pub(crate) struct Slice {
-    clock: Arc<LeaseClock>,
+pub(crate) trait SliceClock: 'static {
+    /// Returns the time on a clock that is cheap to read, but may advance in steps of several milliseconds.
+    fn coarse(&self) -> Duration;
+
+    /// Returns `false` if the slice must end at once.
+    fn may_run(&self) -> bool;
+}
+
+/// The work that a shard or an actor may do in one poll of its task.
+pub(crate) struct Slice<C> {
+    clock: C,
     /// When the slice's first message was admitted.
     began: Option<Duration>,
     /// 0 between slices.
@@ -30,9 +35,9 @@ pub(crate) struct Slice {
     yielding: Option<BoxFuture<'static, ()>>,
 }
 
-impl Slice {
-    pub(crate) fn new(run: &Run) -> Self {
-        Self { clock: run.clock.clone(), began: None, messages_left: 0, yielding: None }
+impl<C: SliceClock> Slice<C> {
+    pub(crate) fn new(clock: C) -> Self {
+        Self { clock, began: None, messages_left: 0, yielding: None }
     }
 
     /// Begins a slice, unless the shard is still yielding.
@@ -49,8 +54,7 @@ impl Slice {
         }
         self.messages_left -= 1;
         let now = self.clock.coarse();
-        // If the lease has lapsed, the next poll of the task cancels the shard.
-        if self.messages_left == 0 || now >= *self.began.get_or_insert(now) + TIME || !self.clock.is_lease_valid() {
+        if self.messages_left == 0 || now >= *self.began.get_or_insert(now) + TIME || !self.clock.may_run() {
             self.yielding = Some(when_woken(tokio::task::yield_now()).boxed());
             self.begin(cx);
         }

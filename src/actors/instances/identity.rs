@@ -1,0 +1,36 @@
+//! The numbers by which a peer names an instance and one of its actors. They are part of the wire format.
+
+use annulus_core::ring::{Instance, key_hash};
+use sha2::{Digest as _, Sha256};
+
+/// The key of a ring in its store, with `kv.root`.
+#[derive(Clone)]
+pub(super) struct RingKey(String);
+
+impl RingKey {
+    pub(super) fn new(root: &str, key: &str) -> Self {
+        Self(format!("{root}{key}"))
+    }
+
+    /// Returns the number that a greeting to an instance carries.
+    ///
+    /// Two fleets can have the same ring and ids, and get each other's addresses. Their entries still differ in tokens
+    /// or in the time of registration.
+    pub(super) fn digest(&self, id: &str, entry: &Instance) -> u64 {
+        let mut hash = Sha256::new();
+        for text in [self.0.as_str(), id] {
+            hash.update((text.len() as u64).to_be_bytes());
+            hash.update(text);
+        }
+        hash.update(entry.registered_timestamp.to_be_bytes());
+        for token in entry.tokens.iter() {
+            hash.update(token.to_be_bytes());
+        }
+        hash.finalize().iter().take(8).fold(0, |digest, byte| digest << 8 | u64::from(*byte))
+    }
+}
+
+/// Returns the number that a request to an actor carries in place of a shard.
+pub(super) fn actor_number(name: &str) -> u32 {
+    key_hash(name)
+}

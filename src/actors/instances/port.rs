@@ -1,0 +1,53 @@
+//! The message port that the actors of one instance share.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use annulus_core::ring::Instance;
+use annulus_core::sharding::frame::{MessageErrorKind as Kind, Request, Verb};
+
+use super::identity::RingKey;
+use crate::actors::messages::Fault;
+use crate::actors::messages::outbox::Outbox;
+use crate::actors::messages::server::Service;
+use crate::actors::ring::heartbeat::shared::HeartbeatShared;
+
+/// The settings that decide where the port is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Place {
+    pub(super) port: u16,
+    pub(super) listen: Option<SocketAddr>,
+}
+
+pub(super) struct Port {
+    pub(super) instance: Arc<HeartbeatShared>,
+    pub(super) key: RingKey,
+}
+
+impl Service for Port {
+    /// A peer can see a write before this node's watch does, and before the store has responded to it. Both the entry
+    /// that the lifecycle keeps and the one in the local ring therefore count.
+    fn identify(&self, wanted: u64) -> Result<(), Fault> {
+        let config = &self.instance.config;
+        let is_wanted = |entry: &Instance| *entry.addr == *config.addr && self.key.digest(&config.id, entry) == wanted;
+        let kept = self.instance.durable.lock().as_ref().map(|durable| durable.entry().clone());
+        let ring = self.instance.view.snapshot.load_full();
+        if kept.iter().chain(ring.desc().instances.get(config.id.as_str())).any(is_wanted) {
+            return Ok(());
+        }
+        Err(Fault::fixed(Kind::Unavailable, "the port belongs to another instance, ring or registration"))
+    }
+
+    fn dispatch(&self, request: &Request<'_>, trace_context: &[u8], outbox: &Arc<Outbox>) -> Result<(), Fault> {
+        if request.verb != Verb::ASK {
+            return Err(Fault::fixed(Kind::Unsupported, "the actor of an instance accepts only asks"));
+        }
+        let Some(slot) = self.instance.actors.slots.iter().find(|slot| slot.number == request.shard) else {
+            return Err(Fault::fixed(Kind::Unsupported, "it has no actor of this name; upgrade it, or check the name"));
+        };
+        let exchange = &slot.handle.get().ok_or(Fault::NOT_RUNNING)?.0;
+        let settings = &exchange.settings;
+        let span = |name| settings.tracing.remote_span(exchange.receiver(), request.verb, name, trace_context);
+        settings.handlers.by_name(request.name)?.receive(request, &exchange.mailbox, outbox, &span)
+    }
+}

@@ -1,0 +1,153 @@
+//! Accepts peers' connections on a message port, and dispatches their requests.
+
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, MAX_TRACE_CONTEXT, Request, Verb};
+use futures_util::StreamExt as _;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::connection::{Connection, HANDSHAKE_TIMEOUT, unexpected_frame};
+use super::outbox::{Outbox, response};
+use super::sockets::{Listener, Sockets};
+use super::{Fault, Kind, Tasks};
+use crate::actors::slice::when_woken;
+use crate::transport::Stream;
+
+const MAX_CONNECTIONS: usize = 4096;
+
+/// How long a closing connection waits for the peer to read the last frames.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The receivers behind a port.
+pub(crate) trait Service: Send + Sync + 'static {
+    /// Fails unless this is the process that a peer's greeting names.
+    fn identify(&self, wanted: u64) -> Result<(), Fault>;
+
+    /// Queues a request, or responds to it. The server sends an error as the response.
+    fn dispatch(&self, request: &Request<'_>, trace_context: &[u8], outbox: &Arc<Outbox>) -> Result<(), Fault>;
+}
+
+pub(crate) struct Server<S> {
+    pub(crate) service: S,
+    pub(crate) sockets: Arc<Sockets>,
+    pub(crate) tasks: Tasks,
+    /// The limit on the unsent responses of each connection.
+    pub(crate) max_bytes: usize,
+}
+
+impl<S: Service> Server<S> {
+    /// Serves the port until `end` completes, and then closes its connections.
+    pub(crate) async fn run(self, listener: Listener, end: impl Future<Output = ()>) {
+        let server = Arc::new(self);
+        let connections = TaskTracker::new();
+        let closing = CancellationToken::new();
+        let accept = async {
+            let mut incoming = listener.incoming;
+            while let Some((stream, from)) = incoming.next().await {
+                if connections.len() < MAX_CONNECTIONS {
+                    let outbox = Outbox::new(server.max_bytes);
+                    let session = Session { server: server.clone(), outbox, closing: closing.clone() };
+                    server.tasks.spawn(connections.track_future(async move {
+                        if let Err(error) = session.run(stream, from).await {
+                            tracing::debug!(%from, %error, "a message connection ended");
+                        }
+                    }));
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = end => {}
+            () = accept => {}
+        }
+        closing.cancel();
+        connections.close();
+        connections.wait().await;
+    }
+}
+
+/// The server's side of one connection.
+struct Session<S> {
+    server: Arc<Server<S>>,
+    outbox: Arc<Outbox>,
+    closing: CancellationToken,
+}
+
+impl<S: Service> Session<S> {
+    async fn run(self, stream: Box<dyn Stream>, from: SocketAddr) -> io::Result<()> {
+        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+        let handshake = async {
+            let mut connection = Connection::new(self.server.sockets.accept(stream, from, deadline).await?);
+            let verdict = connection.receive(0, |frame| self.check(frame)).await?;
+            connection.send(response(0, verdict.as_ref().map(|()| b"".as_slice()))).await?;
+            verdict.map(|()| connection).map_err(|fault| io::Error::other(fault.text.into_owned()))
+        };
+        let mut connection = timeout_at(deadline, handshake).await??;
+        let mut trace_context = Vec::new();
+        tokio::select! {
+            biased;
+            () = when_woken(self.closing.cancelled()) => {}
+            failed = poll_fn(|cx| self.poll(&mut connection, &mut trace_context, cx)) => return failed,
+        }
+        timeout(CLOSE_TIMEOUT, self.close(connection)).await?
+    }
+
+    fn check(&self, hello: Frame<'_>) -> Result<(), Fault> {
+        match hello {
+            Frame::Hello(_, label) if !self.server.sockets.accepts(label) => {
+                Err(Fault::fixed(Kind::Refused, "the cluster labels differ; compare memberlist.cluster_label"))
+            }
+            Frame::Hello(wanted, _) => self.server.service.identify(wanted),
+            _ => Err(Fault::fixed(Kind::Unavailable, "the connection did not begin with a greeting")),
+        }
+    }
+
+    fn poll(
+        &self,
+        connection: &mut Connection,
+        trace_context: &mut Vec<u8>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        connection.has_ticked(cx)?;
+        // Each further response wakes the task, as does the socket when it has room again.
+        let _ = connection.poll_write(cx, |cx, into| self.outbox.take(cx, into))?;
+        while !self.outbox.is_full() {
+            match connection.next_frame(MAX_MESSAGE)? {
+                Some(Frame::Request(Request { verb: Verb::TRACE_CONTEXT, payload, .. })) => {
+                    if payload.len() <= MAX_TRACE_CONTEXT {
+                        payload.clone_into(trace_context);
+                    }
+                }
+                Some(Frame::Request(Request { verb: Verb::PING, id, .. })) => self.outbox.respond(id, Ok(&[])),
+                Some(Frame::Request(request)) => {
+                    if let Err(fault) = self.server.service.dispatch(&request, trace_context, &self.outbox) {
+                        self.outbox.respond(request.id, Err(&fault));
+                    }
+                    trace_context.clear();
+                }
+                Some(_) => return Poll::Ready(Err(unexpected_frame())),
+                None => ready!(connection.poll_read(cx))?,
+            }
+        }
+        Poll::Pending
+    }
+
+    /// Sends the last responses, and lets the peer repeat its other requests elsewhere.
+    async fn close(&self, mut connection: Connection) -> io::Result<()> {
+        let is_complete = self.outbox.has_all_responses();
+        poll_fn(|cx| connection.poll_write(cx, |cx, into| self.outbox.take(cx, into))).await?;
+        if is_complete {
+            connection.send(Frame::Close).await?;
+            // Closing a socket with unread input resets it, which can destroy the frames that were just sent.
+            while connection.receive(MAX_MESSAGE, |_| ()).await.is_ok() {}
+        }
+        Ok(())
+    }
+}
