@@ -9,6 +9,7 @@ mod book;
 mod compatibility;
 mod config;
 mod http;
+mod instances;
 mod interop;
 mod membership;
 mod migration;

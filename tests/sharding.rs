@@ -8,6 +8,7 @@ mod hot_spots;
 mod identity;
 mod journal;
 mod kubernetes;
+mod labels;
 mod lease_moves;
 mod leases;
 mod leaves;

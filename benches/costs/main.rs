@@ -27,6 +27,10 @@ fn run() -> Result<ExitCode> {
             (workload.run)(workload.operations)?;
             Ok(ExitCode::SUCCESS)
         }
-        _ => bail!("usage: costs compare COMMIT PROGRAM, or costs run WORKLOAD"),
+        [command] if command == "list" => {
+            WORKLOADS.iter().for_each(|workload| println!("{}", workload.name));
+            Ok(ExitCode::SUCCESS)
+        }
+        _ => bail!("usage: costs compare COMMIT PROGRAM, costs run WORKLOAD, or costs list"),
     }
 }

@@ -1,12 +1,15 @@
 //! Measures `ask` between two processes beside bare TCP, ractor and kameo, and within one process beside actix.
 //!
 //! ```sh
-//! cargo bench --bench messages    # first builds interop/actors-bench
+//! cargo bench --bench messages                # first builds interop/actors-bench
+//! cargo bench --bench messages -- --quorum    # a write to three instances, beside three bare TCP echoes
 //! ```
 
 mod actor;
+mod bare_tcp;
 mod load;
 mod local;
+mod quorum;
 mod remote;
 
 use anyhow::Result;
@@ -18,6 +21,11 @@ fn main() -> Result<()> {
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["annulus"] => actix::System::new().block_on(remote::serve()),
         ["annulus", seed] => remote::call(seed),
+        ["replica", id, ref seed @ ..] => actix::System::new().block_on(quorum::serve(id, seed.first().copied())),
+        ["distributor", seed] => quorum::write(seed),
+        ["tcp-echo"] => bare_tcp::serve(),
+        ["tcp-caller", ref addresses @ ..] => bare_tcp::call(addresses),
+        ref flags if flags.contains(&"--quorum") => quorum::compare(),
         _ => {
             actix::System::new().block_on(async { actix::spawn(local::compare()).await })??;
             remote::compare()

@@ -1,18 +1,20 @@
-//! Requests to a sharded actor on the caller's node.
+//! Requests to a sharded actor on the caller's node, and on another.
 
 use std::convert::Infallible;
 
-use actix::{Actor, Context, Handler, Message};
-use annulus::sharding::{ShardMessage, Sharding, StopShard};
-use annulus::testing::{Cluster, RING};
+use actix::{Actor, Addr, Context, Handler, Message};
+use annulus::RingHandle;
+use annulus::sharding::{MessageError, ShardMessage, Sharding, StopShard};
+use annulus::testing::{Cluster, ClusterBuilder, RING};
 use annulus_costs::section;
 use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 
+pub(super) const NAME: &str = "workers";
 const SHARDS: u32 = 16;
 const KEY: u32 = 7;
 
-struct Worker;
+pub(super) struct Worker;
 
 impl Actor for Worker {
     type Context = Context<Self>;
@@ -25,7 +27,7 @@ impl Handler<StopShard> for Worker {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Echo {
+pub(super) struct Echo {
     number: u32,
 }
 
@@ -45,18 +47,49 @@ impl Handler<Echo> for Worker {
     }
 }
 
-pub(super) fn asks(count: u32) -> Result<()> {
-    let cluster = Cluster::builder(1).configure(|_, config| config.rings[0].replication_factor = 1).start();
-    let ring = cluster.node(0).ring(RING).context("the node has no ring")?;
-    let table = cluster.run(async {
-        let actors = Sharding::builder(&ring, "workers", SHARDS).actors(|_| async { Ok::<_, Infallible>(Worker) });
+pub(super) fn local_asks(count: u32) -> Result<()> {
+    let cluster = cluster(1).start();
+    let table = start_table(&cluster)?;
+    count_asks(&cluster, count, |echo| table.ask(KEY, echo))
+}
+
+pub(super) fn remote_asks(count: u32) -> Result<()> {
+    let cluster = cluster(2).start();
+    start_table(&cluster)?;
+    let router = cluster.run(Sharding::builder(&ring(&cluster, 1)?, NAME, SHARDS).start_router())?;
+    count_asks(&cluster, count, |echo| router.ask(KEY, echo))
+}
+
+fn start_table(cluster: &Cluster) -> Result<Sharding<Addr<Worker>>> {
+    let ring = ring(cluster, 0)?;
+    cluster.run(async {
+        let actors = Sharding::builder(&ring, NAME, SHARDS).actors(|_| async { Ok::<_, Infallible>(Worker) });
         let table = actors.handle::<Echo>().start().await?;
         table.settled().await?;
-        anyhow::Ok(table)
-    })?;
+        Ok(table)
+    })
+}
+
+/// Returns a cluster whose only instance is node 0.
+pub(super) fn cluster(nodes: usize) -> ClusterBuilder {
+    Cluster::builder(nodes).configure(|number, config| {
+        config.rings[0].join = number == 0;
+        config.rings[0].replication_factor = 1;
+    })
+}
+
+pub(super) fn ring(cluster: &Cluster, number: usize) -> Result<RingHandle> {
+    cluster.node(number).ring(RING).context("the node has no ring")
+}
+
+/// Counts consecutive asks, after some that open the connection.
+pub(super) fn count_asks<F>(cluster: &Cluster, count: u32, send: impl Fn(Echo) -> F) -> Result<()>
+where
+    F: Future<Output = Result<u32, MessageError>>,
+{
     let ask = async |count: u32| {
         for number in 0..count {
-            ensure!(table.ask(KEY, Echo { number }).await? == number, "the actor returned another number");
+            ensure!(send(Echo { number }).await? == number, "the actor returned another number");
         }
         Ok(())
     };

@@ -27,7 +27,8 @@ const CLOSE: u8 = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MessageErrorKind {
-    /// The message was not delivered by its deadline, because no owner was reachable or the owner was busy.
+    /// The message was not delivered by its deadline, because no owner was reachable or the owner was busy. An ask
+    /// to an instance fails at once if the instance is unreachable or its actor is not running.
     Unavailable = 1,
     /// The owner has no handler for the message's name.
     UnknownMessage = 2,
@@ -37,7 +38,7 @@ pub enum MessageErrorKind {
     TooLarge = 4,
     /// A queue on the way to the handler is full, or the shard is overloaded and cannot answer the ask in time.
     Full = 5,
-    /// The owner accepts no messages. It runs an older release, or has registered no handler.
+    /// The owner accepts no messages. It runs an older release, has registered no handler, or lacks the actor.
     Unsupported = 6,
     /// The connection was rejected because of a cluster label or a certificate.
     Refused = 7,
@@ -109,7 +110,7 @@ pub struct Request<'a> {
     pub id: u64,
     /// The purpose.
     pub verb: Verb,
-    /// The shard.
+    /// The shard, or the number of an instance's actor.
     pub shard: u32,
     /// The time left until the caller's deadline.
     pub timeout_ms: u32,
@@ -147,9 +148,10 @@ impl RequestId {
 /// A frame that borrows from a connection's buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
-    /// The client's first frame, with the incarnation of the participant that it wants and its own cluster label. The
-    /// client sends requests only after the reply, whose id is 0. Bytes after the label and in that reply are ignored,
-    /// so that later releases can agree on extensions there.
+    /// The client's first frame, with its own cluster label. The number names the process that it wants: it is a
+    /// participant's incarnation, or the digest of an instance's entry. The client sends requests only after the reply,
+    /// whose id is 0. Bytes after the label and in that reply are ignored, so that later releases can agree on
+    /// extensions there.
     Hello(u64, &'a [u8]),
     /// A request.
     Request(Request<'a>),

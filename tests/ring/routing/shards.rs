@@ -9,7 +9,7 @@ use std::time::Duration;
 use annulus::config::{Config, RingConfig, StoreKind};
 use annulus::sharding::{OwnedShard, ShardGuard, Sharding};
 use annulus::stores::memory::Memory;
-use annulus::testing::{Cluster, Host, RING};
+use annulus::testing::{Cluster, ClusterBuilder, Host, MemoryBackend, RING};
 use annulus::{Node, RingHandle, key_hash};
 use annulus_testkit::cluster::fleet::until;
 use axum::extract::Path;
@@ -52,6 +52,10 @@ async fn increment(counts: &Counts, user: &str) {
 }
 
 fn start_cluster(database: &Database) -> Cluster {
+    start_on(Cluster::builder(3), database)
+}
+
+fn start_on(cluster: ClusterBuilder, database: &Database) -> Cluster {
     let database = database.clone();
     let service = move |node: Node, host: Host| {
         let database = database.clone();
@@ -69,7 +73,7 @@ fn start_cluster(database: &Database) -> Cluster {
             axum::serve(host.listen(), app).with_graceful_shutdown(closed).await.unwrap();
         }
     };
-    let cluster = Cluster::builder(3).service(service).start();
+    let cluster = cluster.service(service).start();
     settle(&cluster);
     cluster
 }
@@ -104,6 +108,18 @@ fn only_the_shard_owner_serves_whatever_the_hop_count() {
             for hops in [8, u32::MAX] {
                 assert_eq!(post_to(&cluster, number, user, hops).0, expected);
             }
+        }
+    }
+}
+
+#[test]
+fn requests_are_forwarded_between_nodes_with_and_without_a_label() {
+    let cluster = Cluster::builder(3).backend("central", MemoryBackend::default());
+    let cluster = cluster.configure(|number, config| config.memberlist.cluster_label = ["", "prod"][number % 2].into());
+    let cluster = start_on(cluster, &Database::default());
+    for user in (0..20).map(|user| format!("{user}-user")) {
+        for number in 0..3 {
+            assert_eq!(post_to(&cluster, number, &user, 0), (200, owner(&cluster, 0, &user)));
         }
     }
 }

@@ -54,8 +54,8 @@ impl Exchange {
         let link = Arc::new(Link::new(endpoint));
         links.insert(link.endpoint.peer.id.clone(), link.clone());
         drop(links);
-        self.tasks
-            .spawn(Driver { link: link.clone(), verb, exchange: self.clone(), table: Arc::downgrade(table) }.run());
+        let driver = Driver { link: link.clone(), verb, exchange: self.clone(), table: Arc::downgrade(table) };
+        self.tasks.spawn(driver.run());
         Ok(link)
     }
 }

@@ -1,0 +1,8 @@
+//! The actors on a ring's instances, through the public API.
+
+mod asks;
+mod identity;
+mod lifetime;
+mod replica;
+mod sockets;
+mod unreachable;
