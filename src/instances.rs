@@ -75,7 +75,7 @@
 //!
 //! An ask is never repeated, and fails with `Unavailable` at once if its instance is not in the ring, refuses the
 //! connection, or is known not to respond. To learn that takes 5 s on a new connection, and 5 to 10 s on an open one.
-//! Asks that were made before then wait until the connection fails or their [timeout](InstanceActorsBuilder::timeout)
+//! Asks that were made before then wait until the connection fails or their timeout of 10 s
 //! ends. The node keeps trying to connect, and asks succeed again as soon as the instance responds.
 //!
 //! # Panics in the actor
@@ -86,8 +86,6 @@
 //! fails only its own ask.
 
 use std::fmt::{self, Display};
-use std::net::SocketAddr;
-use std::time::Duration;
 
 use actix::{Actor, Context, Handler};
 use futures_util::FutureExt as _;
@@ -102,8 +100,6 @@ use crate::actors::messages::handler::ShardMessage;
 use crate::actors::messages::trace::Tracing;
 use crate::node::RingHandle;
 
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-
 impl InstanceActors {
     /// Returns a builder for the actor `name` on the instances of `ring`. Use the same name on every node.
     pub fn builder(ring: &RingHandle, name: impl Into<String>) -> InstanceActorsBuilder {
@@ -112,7 +108,6 @@ impl InstanceActors {
             name: name.into(),
             settings: Settings::DEFAULT,
             port: None,
-            timeout: DEFAULT_TIMEOUT,
             ring: shared.clone(),
             instance: ring.instance().cloned(),
             sockets: registry.sockets.clone(),
@@ -133,19 +128,6 @@ impl InstanceActorsBuilder {
     /// All actors of a ring share one listener, so they need the same port. Each ring needs another.
     pub fn port(mut self, port: u16) -> Self {
         self.0.port = Some(port);
-        self
-    }
-
-    /// Binds the listener to this address, for example behind NAT. Peers still connect to the host of `node.address`, at
-    /// the [port](Self::port). Default: that host and port.
-    pub fn listen(mut self, address: SocketAddr) -> Self {
-        self.0.settings.listen = Some(address);
-        self
-    }
-
-    /// Sets how long each ask of this node waits for its reply, up to 24 h. Default: 10 s.
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.0.timeout = timeout;
         self
     }
 

@@ -36,6 +36,9 @@ use super::messages::trace::Receiver;
 use super::messages::{Fault, Settings};
 use super::ring::watcher::shared::RingShared;
 
+/// How long an ask waits for its reply.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A handle for asking the actor of one name on any instance of a ring. See [the module](crate::instances).
 ///
 /// It is `Send + Sync` and cheap to clone. The actor keeps running when the last clone is dropped.
@@ -49,7 +52,6 @@ struct Exchange {
     name: String,
     ring: Arc<RingShared>,
     settings: Settings,
-    timeout: Duration,
     /// Stays closed on a gateway, which has no handlers either.
     mailbox: Arc<Mailbox>,
     links: Arc<Links>,
@@ -74,24 +76,12 @@ impl InstanceActors {
     ) -> impl Future<Output = Result<M::Result, MessageError>> + Send + use<M> {
         self.0.clone().ask(instance.id.clone(), message)
     }
-
-    /// Like [`InstanceActors::ask`], but takes the id of an instance, as a [hand-over](crate::ring::RangeMove) gives it.
-    ///
-    /// # Errors
-    /// As [`InstanceActors::ask`].
-    pub fn ask_id<M: ShardMessage>(
-        &self,
-        id: &str,
-        message: M,
-    ) -> impl Future<Output = Result<M::Result, MessageError>> + Send + use<M> {
-        self.0.clone().ask(id.into(), message)
-    }
 }
 
 impl Exchange {
     async fn ask<M: ShardMessage>(self: Arc<Self>, id: Arc<str>, message: M) -> Result<M::Result, MessageError> {
         let sender = Sender::current();
-        let deadline = Instant::now() + self.timeout;
+        let deadline = Instant::now() + TIMEOUT;
         let result = match self.local::<M>(&id) {
             Some(local) => {
                 let result = local.ask(message, sender.depth(), deadline).await;

@@ -1,7 +1,6 @@
 //! Asks between running instances: quorums, gateways, bad messages, guards and traces.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use actix::{Handler, Message};
 use annulus::config::Secret;
@@ -20,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tracing::Instrument as _;
 use tracing_subscriber::Registry;
 
-use super::replica::{ACTOR, Do, Fleet, Log, Push, Replica, SECOND, actor, builder, failure};
+use super::replica::{ACTOR, AskId as _, Do, Fleet, Log, Push, Replica, SECOND, actor, builder, failure};
 
 /// A message of another version of the application.
 #[derive(Serialize, Deserialize)]
@@ -72,7 +71,10 @@ fn a_gateway_writes_to_a_quorum_and_reads_from_one_in_gossip_and_in_a_central_st
 fn an_ask_to_the_own_instance_is_not_encoded() {
     /// Loses its content in an encoding.
     #[derive(Serialize, Deserialize)]
-    struct Fragile(#[serde(skip)] u64);
+    struct Fragile {
+        #[serde(skip)]
+        number: u64,
+    }
 
     impl Message for Fragile {
         type Result = u64;
@@ -85,7 +87,7 @@ fn an_ask_to_the_own_instance_is_not_encoded() {
     impl Handler<Fragile> for Replica {
         type Result = u64;
 
-        fn handle(&mut self, Fragile(number): Fragile, _: &mut actix::Context<Self>) -> u64 {
+        fn handle(&mut self, Fragile { number }: Fragile, _: &mut actix::Context<Self>) -> u64 {
             number
         }
     }
@@ -97,8 +99,8 @@ fn an_ask_to_the_own_instance_is_not_encoded() {
         cluster.run(cluster.spawn(number, start)).unwrap().unwrap()
     });
     cluster.complete();
-    assert_eq!(cluster.run(own.ask_id("node-0", Fragile(7))), Ok(7));
-    assert_eq!(cluster.run(own.ask_id("node-1", Fragile(7))), Ok(0));
+    assert_eq!(cluster.run(own.ask_id("node-0", Fragile { number: 7 })), Ok(7));
+    assert_eq!(cluster.run(own.ask_id("node-1", Fragile { number: 7 })), Ok(0));
 }
 
 #[test]
@@ -124,9 +126,9 @@ fn bad_messages_fail_at_once_and_harm_no_other() {
 
 #[test]
 fn a_full_mailbox_refuses_asks_and_a_late_reply_times_out() {
-    let (cluster, fleet) = Fleet::start_with(Cluster::builder(2), |actors| actors.max_queued(2, 1000).timeout(SECOND));
+    let (cluster, fleet) = Fleet::start_with(Cluster::builder(2), |actors| actors.max_queued(2, 1000));
     for to in [0, 1] {
-        let asks = (0..3).map(|number| fleet.ask(0, to, Do::PushAndSleep(number, 2 * SECOND)));
+        let asks = (0..3).map(|number| fleet.ask(0, to, Do::PushAndSleep(number, 11 * SECOND)));
         let kinds: Vec<_> = cluster.run(join_all(asks)).into_iter().map(|result| result.unwrap_err().kind()).collect();
         assert_eq!(kinds, [Timeout, Timeout, Full]);
         cluster.advance(2 * SECOND);
@@ -172,7 +174,6 @@ fn unsafe_and_invalid_settings_are_refused() {
         ("allow_unauthenticated", actor(builder(node), &log)),
         ("max_queued", actor(open().max_queued(0, 1), &log)),
         ("port", actor(open().port(0), &log)),
-        ("timeout", actor(open().timeout(Duration::ZERO), &log)),
         ("handle", actor(open(), &log).handle::<Do>()),
         ("name", actor(undeclared, &log)),
     ] {
@@ -239,8 +240,8 @@ mod slow {
                 tokio::time::sleep(SECOND / 4).await;
             }
         });
-        for stage in [Stage::Shadow, Stage::Flipped, Stage::Shadow] {
-            cluster.run(cluster.node(0).guide_strict(GuideOrder::to(stage))).unwrap();
+        for (stage, back) in [(Stage::Shadow, false), (Stage::Flipped, false), (Stage::Shadow, true)] {
+            cluster.run(cluster.node(0).guide_strict(GuideOrder { back, ..GuideOrder::to(stage) })).unwrap();
             guided::wait_for(&cluster, 0, stage);
             cluster.advance(15 * SECOND);
         }

@@ -12,7 +12,7 @@ use annulus::testing::{Cluster, RING};
 use annulus::{Config, Node, RangeChange};
 use parking_lot::Mutex;
 
-use super::replica::{ACTOR, Do, Fleet, Log, Push, Replica, SECOND, actor, builder, failure, reports};
+use super::replica::{ACTOR, AskId as _, Do, Fleet, Log, Push, Replica, SECOND, actor, builder, failure, reports};
 
 /// Starts a node that declares the actor, beside one that does not.
 fn declared() -> Cluster {

@@ -9,8 +9,10 @@ use std::time::Duration;
 use actix::{Actor, ActorContext as _, Context, Handler, Message, ResponseActFuture, fut};
 use annulus::Node;
 use annulus::instances::{InstanceActorBuilder, InstanceActors, InstanceActorsBuilder};
+use annulus::ring::{InstanceState, RingInstance};
 use annulus::sharding::{MessageError, MessageErrorKind, ShardMessage};
 use annulus::testing::{Cluster, ClusterBuilder, RING};
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 pub(super) const ACTOR: &str = "replica";
@@ -96,6 +98,28 @@ impl Handler<Do> for Replica {
             }
             format!("{:?}", log.borrow())
         }))
+    }
+}
+
+pub(super) trait AskId {
+    /// Asks the instance with this id, which the ring need not have.
+    fn ask_id<M: ShardMessage>(&self, id: &str, message: M) -> BoxFuture<'static, Result<M::Result, MessageError>>;
+}
+
+impl AskId for InstanceActors {
+    fn ask_id<M: ShardMessage>(&self, id: &str, message: M) -> BoxFuture<'static, Result<M::Result, MessageError>> {
+        let instance = RingInstance {
+            id: id.into(),
+            addr: "".into(),
+            zone: "".into(),
+            state: InstanceState::Active,
+            registered_timestamp: 0,
+            read_only: false,
+            read_only_updated_timestamp: 0,
+            versions: BTreeMap::new(),
+            tokens: [].into(),
+        };
+        Box::pin(self.ask(&instance, message))
     }
 }
 

@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::replica::{ACTOR, Log, Push, SECOND, actor, builder};
+use super::replica::{ACTOR, AskId as _, Log, Push, actor, builder};
 
 /// Starts an instance at `port`, or else a node that only reads the ring.
 async fn node(id: &str, port: Option<u16>, memory: &Memory, files: Option<&MemberFiles>) -> Node {
@@ -42,7 +42,7 @@ fn mutual_tls_admits_only_members() {
         {
             let sender = node("sender", None, &memory, files).await;
             sender.ring(RING).unwrap().wait_for_instances(1).await.unwrap();
-            let gateway = builder(&sender).timeout(60 * SECOND).start_gateway().unwrap();
+            let gateway = builder(&sender).start_gateway().unwrap();
             let result = gateway.ask_id("owner", Push(vec![number])).await;
             assert_eq!(result.clone().map_err(|error| error.kind()), expected, "{number}: {result:?}");
             sender.stop().await;
@@ -72,16 +72,16 @@ async fn exchange(stream: &mut TcpStream, frame: Frame<'_>) -> Option<MessageErr
 #[test]
 fn the_greeting_has_a_digest_of_the_entry_and_a_request_has_the_hash_of_the_actors_name() {
     actix::System::new().block_on(async {
-        // Peers would connect to the port 1, as through NAT.
-        let owner = node("owner", Some(1), &Memory::new(), None).await;
-        let address = ([127, 0, 0, 1], PortLease::new(1).release()[0]).into();
+        let port = PortLease::new(1).release()[0];
+        let owner = node("owner", Some(port), &Memory::new(), None).await;
+        let address = ("127.0.0.1", port);
         let log = Log::default();
-        actor(builder(&owner).listen(address), &log).start().await.unwrap();
+        actor(builder(&owner), &log).start().await.unwrap();
         let ring = owner.ring(RING).unwrap();
         ring.wait_for_instances(1).await.unwrap();
 
         let entry = ring.snapshot().instance("owner").cloned().unwrap();
-        let key = owner.config().kv.full_key(&owner.config().rings[0].key);
+        let key = format!("{}{}", owner.config().kv.prefix, owner.config().rings[0].key);
         let mut hashed = Vec::new();
         for text in [key.as_str(), "owner"] {
             hashed.extend((text.len() as u64).to_be_bytes());

@@ -5,7 +5,7 @@ use annulus::testing::{Cluster, MemoryBackend, RING};
 use annulus::{Operation, key_hash};
 use futures_util::future::join_all;
 
-use super::replica::{Do, Fleet, Push, SECOND, builder, failure, reports};
+use super::replica::{AskId as _, Do, Fleet, Push, SECOND, builder, failure, reports};
 
 /// Starts a fleet whose ring does not depend on the links between its nodes.
 fn central_fleet(nodes: usize) -> (Cluster, Fleet) {

@@ -10,7 +10,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::identity::actor_number;
-use super::port::Place;
 use super::{InstanceActorError, InstanceActors};
 use crate::task::watch;
 
@@ -22,7 +21,7 @@ pub(crate) struct OwnActors {
     /// Notified when an actor has started.
     pub(super) started: watch::Sender<()>,
     /// Set once the port is open.
-    pub(super) place: OnceCell<Place>,
+    pub(super) port_number: OnceCell<u16>,
     /// Cancelled when the node has left its rings, or has ended.
     pub(super) stopping: CancellationToken,
     /// The tasks of the actors.
@@ -52,7 +51,7 @@ impl OwnActors {
         let actors = Self {
             slots: names.into_iter().flatten().map(slot).collect(),
             started: watch::Sender::new(()),
-            place: OnceCell::new(),
+            port_number: OnceCell::new(),
             stopping: CancellationToken::new(),
             hosts: TaskTracker::new(),
             port: TaskTracker::new(),

@@ -1,6 +1,5 @@
 //! The message port that the actors of one instance share.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use annulus_core::ring::Instance;
@@ -11,13 +10,6 @@ use crate::actors::messages::Fault;
 use crate::actors::messages::outbox::Outbox;
 use crate::actors::messages::server::Service;
 use crate::actors::ring::heartbeat::shared::HeartbeatShared;
-
-/// The settings that decide where the port is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
-    pub(super) port: u16,
-    pub(super) listen: Option<SocketAddr>,
-}
 
 pub(super) struct Port {
     pub(super) instance: Arc<HeartbeatShared>,

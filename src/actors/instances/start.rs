@@ -2,7 +2,6 @@
 
 use std::fmt::{self, Display};
 use std::sync::Arc;
-use std::time::Duration;
 
 use actix::{Actor, Context};
 use tokio_util::sync::CancellationToken;
@@ -10,9 +9,8 @@ use tokio_util::sync::CancellationToken;
 use super::host::Supervisor;
 use super::identity::{RingKey, actor_number};
 use super::links::{Links, Route};
-use super::port::{Place, Port};
+use super::port::Port;
 use super::{Exchange, InstanceActorError, InstanceActors};
-use crate::actors::messages::ask::LONGEST_TIMEOUT;
 use crate::actors::messages::mailbox::Mailbox;
 use crate::actors::messages::server::Server;
 use crate::actors::messages::sockets::Sockets;
@@ -28,7 +26,6 @@ pub(crate) struct Setup {
     pub(crate) name: String,
     pub(crate) settings: Settings,
     pub(crate) port: Option<u16>,
-    pub(crate) timeout: Duration,
     pub(crate) ring: Arc<RingShared>,
     /// `None` if the node only reads the ring.
     pub(crate) instance: Option<Arc<HeartbeatShared>>,
@@ -94,9 +91,6 @@ impl Setup {
         if self.port == Some(0) {
             return Err(("port", "must not be 0, because peers must know it".to_owned()));
         }
-        if self.timeout.is_zero() {
-            return Err(("timeout", "must not be 0".to_owned()));
-        }
         self.settings.validate()
     }
 
@@ -111,25 +105,19 @@ impl Setup {
         }
         let port = self.port.or_else(|| port_of(&instance.config.addr));
         let port = port.ok_or_else(|| ("port", "is not set, and node.address has none".to_owned()))?;
-        let place = Place { port, listen: self.settings.listen };
 
-        let opened = actors.place.get_or_try_init(|| self.serve(instance, place, tasks)).await?;
-        if *opened != place {
-            let reason = "or listen differs from that of another actor of this ring, with which it shares a listener";
+        let opened = actors.port_number.get_or_try_init(|| self.serve(instance, port, tasks)).await?;
+        if *opened != port {
+            let reason = "differs from that of another actor of this ring, with which it shares a listener";
             return Err(("port", reason.to_owned()));
         }
         Ok(())
     }
 
-    async fn serve(
-        &self,
-        instance: &Arc<HeartbeatShared>,
-        place: Place,
-        tasks: &Tasks,
-    ) -> Result<Place, InvalidSetting> {
-        let listener = self.sockets.listen(place.listen, Some(place.port)).await.map_err(|failure| {
-            let advice = "If another server uses that port, set port to one that is free on all instances. If the host \
-                          is not an address of this machine, set listen";
+    async fn serve(&self, instance: &Arc<HeartbeatShared>, port: u16, tasks: &Tasks) -> Result<u16, InvalidSetting> {
+        let listener = self.sockets.listen(None, Some(port)).await.map_err(|failure| {
+            let advice = "If another server uses that port, set port to one that is free on all instances. The host of \
+                          node.address must be an address of this machine";
             ("port", format!("{failure}. {advice}"))
         })?;
         let server = Server {
@@ -144,7 +132,7 @@ impl Setup {
             actors.hosts.wait().await;
         };
         tasks.spawn(instance.actors.port.track_future(server.run(listener, stopped)));
-        Ok(place)
+        Ok(port)
     }
 
     fn into_handle(self, tasks: Tasks) -> InstanceActors {
@@ -156,7 +144,6 @@ impl Setup {
             name: self.name,
             ring: self.ring,
             settings: self.settings,
-            timeout: self.timeout.min(LONGEST_TIMEOUT),
             links,
             _closes_links: closed.drop_guard(),
         }))
@@ -177,7 +164,6 @@ impl fmt::Debug for Setup {
             .field("ring", &self.ring.name)
             .field("name", &self.name)
             .field("port", &self.port)
-            .field("timeout", &self.timeout)
             .field("settings", &self.settings)
             .finish_non_exhaustive()
     }

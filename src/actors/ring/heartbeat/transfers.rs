@@ -188,9 +188,20 @@ impl Transfers {
             let ring = shared.ring.clone();
             let shard_sizes = self.shard_sizes.clone();
             let named = named.clone();
+            #[cfg(feature = "messages")]
+            let actors = shared.actors.clone();
             async move {
                 // Planning takes many milliseconds in a large ring, so it is off the node's thread too.
-                let call = HandOver { reason, ring, plan: plan(), shard_sizes, settled, named };
+                let call = HandOver {
+                    reason,
+                    ring,
+                    #[cfg(feature = "messages")]
+                    actors,
+                    plan: plan(),
+                    shard_sizes,
+                    settled,
+                    named,
+                };
                 tokio::select! {
                     biased;
                     () = sender.closed() => {}

@@ -8,6 +8,8 @@ use annulus_core::ring::lifecycle::Lifecycle;
 use annulus_core::ring::{RingInstance, Transfer, TransferPlan};
 use parking_lot::Mutex;
 
+#[cfg(feature = "messages")]
+use crate::actors::instances::{InstanceActorError, InstanceActors, OwnActors};
 use crate::actors::ring::heartbeat::hand_over::ShardSizes;
 
 /// Shard sizes, by tenant.
@@ -51,6 +53,8 @@ impl HandOverReason {
 pub struct HandOver {
     pub(super) reason: HandOverReason,
     pub(super) ring: String,
+    #[cfg(feature = "messages")]
+    pub(super) actors: Arc<OwnActors>,
     pub(super) plan: TransferPlan,
     pub(super) shard_sizes: Option<ShardSizes>,
     /// The tenants whose data the previous call left on its owners.
@@ -64,6 +68,19 @@ impl HandOver {
     #[must_use]
     pub fn reason(&self) -> HandOverReason {
         self.reason
+    }
+
+    /// Returns the handle of an actor that was declared with
+    /// [`NodeBuilder::instance_actor`](crate::NodeBuilder::instance_actor). It starts before the first hand-over, and
+    /// serves until the last one has ended.
+    ///
+    /// Requires the feature `messages`.
+    ///
+    /// # Errors
+    /// Returns [`InstanceActorError`] if this ring has no such actor.
+    #[cfg(feature = "messages")]
+    pub fn actors(&self, name: &str) -> Result<InstanceActors, InstanceActorError> {
+        self.actors.get(name)
     }
 
     /// Returns the instances to ask for the names of their tenants.
