@@ -19,6 +19,7 @@ mod departures;
 mod faults;
 mod fleet;
 mod history;
+mod ingesters;
 mod messages;
 mod operator;
 mod oracle;

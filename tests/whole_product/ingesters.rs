@@ -1,0 +1,77 @@
+//! The log service of `examples/ingester`, on complete nodes in virtual time.
+//!
+//! Clients write and query throughout, and keep their own record of the acknowledged lines. The operator follows
+//! `docs/replication.md`, so no request may fail, and each query must return every line that was acknowledged before
+//! it began. Each seed runs the `episodes` and the `migration` in an order of its own, starting on a central store.
+
+mod clients;
+mod episodes;
+mod fleet;
+mod migration;
+
+use annulus_core::test_support::seeds::seeds;
+use ingester::actor::PAGE;
+use rand::seq::SliceRandom as _;
+
+use self::episodes::{Episode, OPERATIONS};
+use self::fleet::{Callback, Fleet};
+
+fn run(seed: u64, per_zone: usize, mut episodes: Vec<Episode>) {
+    let mut fleet = Fleet::start(seed, per_zone, Callback::Example);
+    episodes.shuffle(&mut fleet.rng);
+    for episode in episodes {
+        episode(&mut fleet);
+        fleet.audit();
+    }
+    let elapsed = fleet.cluster.elapsed();
+    println!("seed {seed}: {} in {elapsed:.0?} of virtual time", fleet.record.borrow());
+}
+
+/// Leaves out the migration, because gossip takes most of the processor time.
+#[test]
+fn three_ingesters_keep_every_acknowledged_line() {
+    seeds(0..1).for_each(|seed| run(seed, 1, OPERATIONS.into()));
+}
+
+#[test]
+fn queries_and_hand_overs_continue_beyond_one_page() {
+    let mut fleet = Fleet::start(0, 1, Callback::Example);
+    (0..2).for_each(|_| fleet.write("small-0", PAGE - 1));
+    episodes::replace_every_ingester(&mut fleet);
+    fleet.audit();
+}
+
+mod slow {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use annulus_core::kv::panic_text;
+    use annulus_core::test_support::seeds::repetitions;
+
+    use super::*;
+
+    #[test]
+    fn migrating_fleets_keep_every_acknowledged_line() {
+        let mut failures = Vec::new();
+        for seed in seeds(0..repetitions(4, 200)) {
+            let per_zone = [2, 1, 2, 1, 2, 1, 2, 3][seed as usize % 8];
+            let episodes = [&OPERATIONS[..], &[migration::migrate as Episode]].concat();
+            if let Err(panic) = catch_unwind(|| run(seed, per_zone, episodes)) {
+                failures.push(format!("ANNULUS_SEED={seed}: {}", panic_text(&*panic)));
+            }
+        }
+        assert!(failures.is_empty(), "{} seeds failed:\n{}", failures.len(), failures.join("\n"));
+    }
+
+    /// Shows why `NodeBuilder::hand_over` is reported beside shard sizes, and that the clients notice a loss.
+    #[test]
+    fn the_moves_of_the_whole_ring_lose_lines() {
+        let mut fleet = Fleet::start(0, 2, Callback::WholeRing);
+        fleet.write("small-0", 100);
+        let replace = AssertUnwindSafe(|| {
+            episodes::replace_every_ingester(&mut fleet);
+            fleet.audit();
+        });
+        let panic = catch_unwind(replace).unwrap_err();
+        assert!(panic_text(&*panic).contains("acknowledged lines are missing"), "{}", panic_text(&*panic));
+    }
+}
