@@ -56,8 +56,8 @@
 //! }
 //! ```
 //!
-//! Continue with the **[embedding guide](crate::embedding)**. It covers lookups, request routing, sharded work, data
-//! hand-over and testing. The main types are [`Config`], [`Node`] and [`RingHandle`].
+//! Continue with the **[embedding guide](crate::embedding)**. It covers lookups, request routing, sharded work
+//! and testing. The main types are [`Config`], [`Node`] and [`RingHandle`].
 //!
 //! # Shards
 //!
@@ -150,6 +150,7 @@
 //! |---|---|
 //! | a first service, and the terms | `docs/tutorial.md`, `docs/concepts.md` |
 //! | messages, and state that moves with a shard | `docs/messages.md` |
+//! | replicated data, tenants and hand-overs | `docs/replication.md` |
 //! | timers and failures of shards | `docs/reference/sharding.md` |
 //! | lease stores | `docs/reference/leases.md`, `kubernetes/README.md` |
 //! | values on disk, and backups | `docs/durability.md`, `docs/backup.md` |
@@ -273,6 +274,7 @@ pub mod wire {
 /// A guide to embedding a node in your service. This module contains only documentation.
 ///
 /// [leases]: crate::sharding#leases
+/// [replication-page]: crate#the-manual "docs/replication.md"
 /// [sharding-page]: crate::sharding
 /// [states-and-health]: crate#the-manual "docs/concepts.md"
 /// [tutorial-page]: crate#the-manual "docs/tutorial.md"

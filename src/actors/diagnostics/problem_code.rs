@@ -322,19 +322,19 @@ problem_codes! {
         remedy: "Delete unused keys, or raise the limits on all nodes.",
     }
     HandOverFailed = "hand_over_failed" {
-        explanation: "The application's function that [moves data to new owners](embedding.md#hand-over-data) \
+        explanation: "The application's function that [moves data to new owners](replication.md#hand-over-data) \
             returned the error in the message, or panicked. The node repeats the call, and the problem clears when it \
             succeeds. A join or a leave waits for at most `hand_over_timeout`.",
         remedy: "Fix the cause of the error. Start and stop no further instances until the problem has cleared.",
     }
     HandOverLate = "hand_over_late" {
-        explanation: "The application's function that [moves data to new owners](embedding.md#hand-over-data) ran \
+        explanation: "The application's function that [moves data to new owners](replication.md#hand-over-data) ran \
             longer than `hand_over_timeout`. The instance joined or left anyway, so the new owners may lack data. The \
             problem clears after ten minutes.",
         remedy: "Check the application's log, or raise `hand_over_timeout`.",
     }
     HandOverPanicked = "hand_over_panicked" {
-        explanation: "The application's function that [moves data to new owners](embedding.md#hand-over-data) \
+        explanation: "The application's function that [moves data to new owners](replication.md#hand-over-data) \
             panicked. The instance joined or left anyway, so the new owners may lack data. The problem clears after \
             ten minutes.",
         remedy: "Find the panic in the application's log, and fix its cause.",
