@@ -56,8 +56,8 @@
 //! }
 //! ```
 //!
-//! Continue with the **[embedding guide](crate::embedding)**. It covers lookups, request routing, sharded work, data
-//! hand-over and testing. The main types are [`Config`], [`Node`] and [`RingHandle`].
+//! Continue with the **[embedding guide](crate::embedding)**. It covers lookups, request routing, sharded work
+//! and testing. The main types are [`Config`], [`Node`] and [`RingHandle`].
 //!
 //! # Shards
 //!
@@ -123,7 +123,7 @@
 //! | `http` | yes | the `http` module: status pages, JSON API, metrics and a built-in server |
 //! | `https` | no | TLS for that server, and for its requests to other nodes |
 //! | `axum`, `actix-web` | no | mounting the pages and API in your own server |
-//! | `messages` | no | `ask` and `tell` by key between nodes, and state that moves with its shard |
+//! | `messages` | no | `ask` and `tell` by key between nodes, state that moves with its shard, and the `instances` module |
 //! | `routing` | no | the `routing` module: middleware that forwards each request to an owner of its key |
 //! | `routing-tls` | no | TLS for forwarded requests |
 //! | `testing` | no | the `testing` module: clusters in virtual time for your own tests |
@@ -150,6 +150,7 @@
 //! |---|---|
 //! | a first service, and the terms | `docs/tutorial.md`, `docs/concepts.md` |
 //! | messages, and state that moves with a shard | `docs/messages.md` |
+//! | replicated data, tenants and hand-overs | `docs/replication.md` |
 //! | timers and failures of shards | `docs/reference/sharding.md` |
 //! | lease stores | `docs/reference/leases.md`, `kubernetes/README.md` |
 //! | values on disk, and backups | `docs/durability.md`, `docs/backup.md` |
@@ -174,6 +175,8 @@ pub mod env;
 mod histogram;
 #[cfg(feature = "http")]
 pub mod http;
+#[cfg(feature = "messages")]
+pub mod instances;
 mod manual;
 pub mod node;
 #[cfg(feature = "_inspect")]
@@ -197,8 +200,9 @@ pub use crate::actors::disk::opening::read_disk;
 pub use config::consul_key::refusal as consul_key_refusal;
 pub use config::{Config, JSON_PREFIX};
 pub use node::{
-    Exit, Exposition, Fault, LeaveReport, MetricsFormat, Node, NodeBuilder, NodeCollector, NodeEvent, NotReady,
-    PartitionRingHandle, Problem, ProblemCode, RangeChange, RingHandle, RingView, Severity, StartError, WaitError,
+    Exit, Exposition, Fault, HandOver, HandOverReason, LeaveReport, MetricsFormat, Node, NodeBuilder, NodeCollector,
+    NodeEvent, NotReady, PartitionRingHandle, Problem, ProblemCode, RangeChange, RingHandle, RingView, Severity,
+    StartError, WaitError,
 };
 pub use ring::{Operation, ReplicationSet, RingError, key_hash};
 
@@ -244,7 +248,7 @@ pub mod ring {
         Availability, Balance, Batch, CallError, Desc, Heartbeat, Instance, InstanceCounts, InstanceState, KeyRange,
         LookupStrategy, MergeStrategy, Operation, Owner, Placement, Plan, PlanError, PlannedChange, PlannedInstance,
         Quorum, RangeMove, Replicas, ReplicationSet, Rest, RingCodec, RingError, RingInstance, RingOptions, Shard,
-        Shift, Snapshot, Strategy, UnknownOperation, key_hash,
+        Shift, Snapshot, Strategy, Transfer, UnknownOperation, key_hash,
     };
 
     /// Partition rings, in which keys belong to partitions and each partition has one or more owning instances.
@@ -270,6 +274,7 @@ pub mod wire {
 /// A guide to embedding a node in your service. This module contains only documentation.
 ///
 /// [leases]: crate::sharding#leases
+/// [replication-page]: crate#the-manual "docs/replication.md"
 /// [sharding-page]: crate::sharding
 /// [states-and-health]: crate#the-manual "docs/concepts.md"
 /// [tutorial-page]: crate#the-manual "docs/tutorial.md"

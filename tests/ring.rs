@@ -15,6 +15,7 @@ mod past_faults;
 mod range_changes;
 mod restarts;
 mod routing;
+mod transfers;
 mod vectors;
 mod verdict;
 mod wrong_settings;

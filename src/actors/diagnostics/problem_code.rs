@@ -329,14 +329,20 @@ problem_codes! {
             dropped data.",
         remedy: "Delete unused keys, or raise the limits on all nodes.",
     }
+    HandOverFailed = "hand_over_failed" {
+        explanation: "The application's function that [moves data to new owners](replication.md#hand-over-data) \
+            returned the error in the message, or panicked. The node repeats the call, and the problem clears when it \
+            succeeds. A join or a leave waits for at most `hand_over_timeout`.",
+        remedy: "Fix the cause of the error. Start and stop no further instances until the problem has cleared.",
+    }
     HandOverLate = "hand_over_late" {
-        explanation: "The application's function that [moves data to new owners](embedding.md#hand-over-data) ran \
+        explanation: "The application's function that [moves data to new owners](replication.md#hand-over-data) ran \
             longer than `hand_over_timeout`. The instance joined or left anyway, so the new owners may lack data. The \
             problem clears after ten minutes.",
         remedy: "Check the application's log, or raise `hand_over_timeout`.",
     }
     HandOverPanicked = "hand_over_panicked" {
-        explanation: "The application's function that [moves data to new owners](embedding.md#hand-over-data) \
+        explanation: "The application's function that [moves data to new owners](replication.md#hand-over-data) \
             panicked. The instance joined or left anyway, so the new owners may lack data. The problem clears after \
             ten minutes.",
         remedy: "Find the panic in the application's log, and fix its cause.",
@@ -361,6 +367,13 @@ problem_codes! {
         remedy: "Stop this node, or give it its own `node.id`.",
         alert: "AnnulusDuplicateId",
         not_ready: "always",
+    }
+    InstanceActorFailed = "instance_actor_failed" {
+        explanation: "An [actor of an instance](messages.md#an-actor-on-every-instance) panicked, stopped or \
+            failed to load on this node in the last ten minutes. Or this node has failed for two heartbeat timeouts \
+            to connect to the actor of a healthy instance. Writes to a quorum then succeed with fewer replicas.",
+        remedy: "The text names the actor and the cause. Fix the code after a panic. For a failed connection, \
+            check the firewall, and that all nodes use the same port, cluster label and certificates.",
     }
     KeyDatedAhead = "key_dated_ahead" {
         explanation: "A key was created or deleted by a node whose clock was over 30 minutes ahead. Later changes to \
