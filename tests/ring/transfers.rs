@@ -117,7 +117,7 @@ impl Fleet {
 }
 
 fn rows() -> impl Iterator<Item = Row> {
-    (0..60).map(|number| Row { tenant: format!("tenant-{}", number % 20), key: key_hash(&number.to_string()) })
+    (0..60).map(|number| Row { tenant: format!("tenant-{}", number % 20), key: key_hash(number.to_string()) })
 }
 
 #[test]
