@@ -63,6 +63,11 @@ mod slow {
     use super::*;
 
     #[test]
+    fn single_failed_requests_in_a_quiet_ring_do_not_delay_a_death() {
+        assert!(run(413).passed && run(445).passed);
+    }
+
+    #[test]
     fn a_seed_of_the_ring_replays_exactly() {
         crate::replay::check(|seed| assert!(run(seed).passed));
     }

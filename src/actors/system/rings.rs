@@ -142,13 +142,9 @@ fn max_update_delay(config: &Config) -> Duration {
     if config.kv.uses_gossip() { 3 * config.memberlist.settings().push_pull_interval } else { Duration::ZERO }
 }
 
-/// Creates a ring's health clock, which stops heartbeats from ageing during a store outage. If no writes arrive for
-/// about two heartbeat periods, the clock assumes a store problem, before any instance could become unhealthy.
+/// Creates a ring's health clock, which stops heartbeats from ageing during a store outage.
 fn health_clock(ring: &RingConfig) -> HealthClock {
-    let timeout = ring.heartbeat_timeout;
-    let period = ring.heartbeat_period;
-    let patience = (timeout / 2).min(timeout.saturating_sub(period)).max(period.mul_f64(1.5));
-    HealthClock::new(patience)
+    HealthClock::new(ring.heartbeat_period, ring.heartbeat_timeout)
 }
 
 /// Starts watching the same ring in the secondary store.

@@ -3,7 +3,8 @@
 //! Only that time ages a heartbeat. It excludes:
 //!
 //! - An outage of the store, from the last contact on. The timeout of a silent watch derives from the heartbeat
-//!   settings, so that the outage is detected before a heartbeat expires.
+//!   settings, so that the outage is detected before a heartbeat expires. A brief failure counts only from when it was
+//!   noticed, because a quiet ring would otherwise gain a heartbeat period from each failed request.
 //! - The time in which the store serves reads but rejects writes, for example because its disk is full. A rejected local
 //!   heartbeat alone is no proof of that, because the local credentials may be at fault. The clock therefore stops, at
 //!   the last write seen, only if local heartbeats fail *and* no others have arrived for a while.
@@ -17,6 +18,7 @@ mod tests;
 
 use std::time::Duration;
 
+use super::late_heartbeats::max_heartbeat_age;
 use crate::clock::Now;
 
 /// The longest interval at which the caller reads the clock.
@@ -39,11 +41,21 @@ pub struct HealthTime {
     pub skipped_ms: i64,
 }
 
+/// The beginning of an outage.
+#[derive(Clone, Copy, Debug)]
+struct Outage {
+    /// When the store was last known to work.
+    contact: Duration,
+    noticed: Duration,
+}
+
 /// The health clock for one store. Its own times are values of `running`.
 #[derive(Clone, Debug)]
 pub struct HealthClock {
     /// How long the ring must go without any heartbeat before writes count as stalled.
     write_timeout: Duration,
+    /// The longest time without contact that is a brief failure. Live instances have that much time to spare.
+    brief_failure: Duration,
     /// The time of the last call.
     last_call: Option<Now>,
     /// How long the process has run, without its pauses.
@@ -53,8 +65,7 @@ pub struct HealthClock {
     pause: Option<Duration>,
     /// When the store last responded.
     contact: Option<Duration>,
-    /// When the current outage began.
-    lost_since: Option<Duration>,
+    outage: Option<Outage>,
     /// When a write from any instance was last seen.
     last_write: Option<Duration>,
     /// Whether the last local heartbeat failed.
@@ -62,18 +73,19 @@ pub struct HealthClock {
 }
 
 impl HealthClock {
-    /// Creates a health clock. `write_timeout` is how long it keeps running while local heartbeats fail and no others
-    /// arrive. That must exceed the heartbeat period, and be at least one period shorter than the heartbeat timeout.
+    /// Creates a health clock for a ring with this heartbeat period and timeout.
     #[must_use]
-    pub const fn new(write_timeout: Duration) -> Self {
+    pub fn new(period: Duration, timeout: Duration) -> Self {
         Self {
-            write_timeout,
+            // Longer than a period, but over before any heartbeat could expire.
+            write_timeout: (timeout / 2).min(timeout.saturating_sub(period)).max(period.mul_f64(1.5)),
+            brief_failure: timeout.saturating_sub(max_heartbeat_age(period)) / 2,
             last_call: None,
             running: Duration::ZERO,
             skipped_ms: 0,
             pause: None,
             contact: None,
-            lost_since: None,
+            outage: None,
             last_write: None,
             is_refused: false,
         }
@@ -94,16 +106,19 @@ impl HealthClock {
     /// Records that the store responded.
     pub fn store_seen(&mut self, now: Now) {
         self.advance(now);
-        if let Some(since) = self.lost_since.take() {
+        if let Some(since) = self.lost_since() {
+            self.outage = None;
             self.resume(since);
         }
         self.contact = Some(self.running);
     }
 
-    /// Records that the store is unreachable. The clock stops at the last contact, or at `now` if there was none.
+    /// Records that the store is unreachable.
     pub fn store_lost(&mut self, now: Now) {
         self.advance(now);
-        self.lost_since = self.stopped_since().or(self.contact).or(Some(self.running));
+        let noticed = self.stalled_since().unwrap_or(self.running);
+        let contact = self.stalled_since().or(self.contact).unwrap_or(noticed);
+        self.outage.get_or_insert(Outage { contact, noticed });
     }
 
     /// Records whether the local heartbeat was written (`taken`), or was refused or timed out.
@@ -127,7 +142,7 @@ impl HealthClock {
     /// Returns `true` if the store is unreachable.
     #[must_use]
     pub const fn is_lost(&self) -> bool {
-        self.lost_since.is_some()
+        self.outage.is_some()
     }
 
     /// Returns how long the clock has stood still, if the store is unreachable or accepts no heartbeats.
@@ -151,8 +166,13 @@ impl HealthClock {
         self.last_write.filter(|_| self.is_refused && self.is_silent_for(self.write_timeout))
     }
 
+    fn lost_since(&self) -> Option<Duration> {
+        let Outage { contact, noticed } = self.outage?;
+        Some(if self.running.saturating_sub(contact) > self.brief_failure { contact } else { noticed })
+    }
+
     fn stopped_since(&self) -> Option<Duration> {
-        self.lost_since.or_else(|| self.stalled_since())
+        self.lost_since().or_else(|| self.stalled_since())
     }
 
     /// Ends an outage or a stall. The next one cannot begin before this moment.

@@ -11,7 +11,7 @@ struct Ticking {
 
 impl Ticking {
     fn new() -> Self {
-        let mut ticking = Self { clock: HealthClock::new(SECOND * 30), now: Now::read() };
+        let mut ticking = Self { clock: HealthClock::new(SECOND * 15, MINUTE), now: Now::read() };
         ticking.clock.store_seen(ticking.now);
         ticking
     }
@@ -50,6 +50,18 @@ fn stands_still_from_the_last_contact_and_then_skips_each_outage_once() {
 }
 
 #[test]
+fn a_brief_failure_counts_only_from_when_it_was_noticed() {
+    let mut ticking = Ticking::new();
+    for failures in 1..=3 {
+        let noticed = ticking.pass(15);
+        ticking.clock.store_lost(ticking.now);
+        assert_eq!(ticking.pass(1).at, noticed.at);
+        ticking.clock.store_seen(ticking.now);
+        assert_eq!(ticking.pass(0).skipped_ms, 1000 * failures);
+    }
+}
+
+#[test]
 fn skips_pauses_suspensions_and_steps() {
     // A stopped process misses time on both clocks, but a suspended machine only on the wall clock.
     for (mono, unix, skipped_ms, pause) in
@@ -70,9 +82,9 @@ fn a_pause_that_ends_in_an_outage_counts_once() {
     let mut ticking = Ticking::new();
     ticking.now = ticking.now + MINUTE;
     ticking.clock.store_lost(ticking.now);
-    ticking.pass(10);
+    ticking.pass(30);
     ticking.clock.store_seen(ticking.now);
-    assert_eq!(ticking.pass(0).skipped_ms, 70_000);
+    assert_eq!(ticking.pass(0).skipped_ms, 90_000);
 }
 
 #[test]

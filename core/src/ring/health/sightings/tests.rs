@@ -54,7 +54,7 @@ impl Watcher {
         let now = Now { unix: SECOND * 1_000_000, ..Now::read() };
         let mut watcher = Self {
             now,
-            clock: HealthClock::new(TIMEOUT / 2),
+            clock: HealthClock::new(TIMEOUT / 4, TIMEOUT),
             sightings: Sightings::with_gossip_deaths(TIMEOUT),
             snapshot: Snapshot::build(&Desc::default(), &RingOptions::default(), now.unix),
             desc: Desc::default(),
