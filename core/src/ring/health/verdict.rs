@@ -326,17 +326,9 @@ impl HealthMonitor {
         let few_zones = has_held_for(&mut self.few_zones_since, lacks_zones, timeout, now.mono);
         let faults = fault.into_iter().chain(few_zones.then_some(RingFault::TooFewZones));
         let faults = faults.chain(self.confirm_shared_address(snapshot, now).then_some(RingFault::SharedAddress));
-        // Lookups skip an instance that only sends from each of its deaths in gossip until its next heartbeat.
-        let only_sends = |one: &DeadInstance| self.failures.get(&*one.id).is_some_and(|failure| failure.only_sends);
-        let is_inbound = match verdict.dead.as_slice() {
-            [] => !unreachable.sending.is_empty(),
-            dead => {
-                dead.iter().all(|one| only_sends(one) && one.dead_for_s.is_some_and(|age| age <= timeout.as_secs()))
-            }
-        };
         let suspect = match self.suspect {
             Suspect::Instances | Suspect::Seeds if stopped_together(snapshot, now) => Suspect::Store,
-            Suspect::Instances if is_inbound => Suspect::Inbound,
+            Suspect::Instances if !unreachable.sending.is_empty() => Suspect::Inbound,
             suspect => suspect,
         };
         faults

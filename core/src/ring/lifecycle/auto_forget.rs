@@ -70,7 +70,7 @@ pub struct DeferredRemovals {
     pub fresh: usize,
     /// The number of instances in the ring, including this one.
     pub all: usize,
-    /// The reason that is likely to last longest.
+    /// The reason. If the instances have different ones, this is the greatest.
     pub reason: Deferral,
 }
 
@@ -111,14 +111,14 @@ impl Forget {
         let mut forgotten = Vec::new();
         let mut held = BTreeMap::new();
         for other in others.iter().filter(|other| other.is_long_dead) {
-            let deferral = if self.is_in_gossip && !other.has_left && self.is_outnumbered_by(other, &others) {
+            let deferral = if self.lacks_contact {
+                Deferral::NoContact
+            } else if self.is_in_gossip && !other.has_left && self.is_outnumbered_by(other, &others) {
                 // The survivors may not have had time for a heartbeat that counts.
                 if other.age <= secs(self.timeout).saturating_mul(2) {
                     continue;
                 }
                 Deferral::Outnumbered
-            } else if self.lacks_contact {
-                Deferral::NoContact
             } else if fresh * 2 <= all && !other.is_gone {
                 Deferral::Unconfirmed
             } else {

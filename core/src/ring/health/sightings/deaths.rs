@@ -1,7 +1,7 @@
 //! The instances that gossip has declared dead.
 //!
 //! A death lasts until gossip has the member alive again, even if gossip forgets the member meanwhile. A later heartbeat
-//! contradicts only that one death.
+//! contradicts only that one death. A node that only sends is alive for moments, which do not end its death.
 //!
 //! An instance that returns at another address is a successor. Gossip describes the previous process until it accepts
 //! the new one, so that process's death does not apply to the instance.
@@ -28,17 +28,8 @@ const MIN_SENDING: Duration = Duration::from_secs(5);
 /// announces itself, and is alive until the probes have failed again.
 const PROBATION: Duration = Duration::from_secs(20);
 
-/// The instances whose members have failed, by id.
-pub(in crate::ring::health) type Failures = BTreeMap<Arc<str>, Failure>;
-
-/// The failure of an instance's member.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::ring::health) struct Failure {
-    /// A Unix time. A later heartbeat shows that the instance still runs.
-    pub(in crate::ring::health) timestamp: i64,
-    /// Whether the instance has kept sending heartbeats while gossip could not reach it.
-    pub(in crate::ring::health) only_sends: bool,
-}
+/// The instances whose members have failed, each with the Unix time after which a heartbeat shows that it still runs.
+pub(in crate::ring::health) type Failures = BTreeMap<Arc<str>, i64>;
 
 /// The death or the leave of an instance's member.
 #[derive(Clone, Copy, Debug)]
@@ -62,11 +53,8 @@ impl Death {
     }
 
     fn is_on_probation(&self, now: Instant) -> bool {
-        self.only_sends() && now.saturating_duration_since(self.last_absent) < PROBATION
-    }
-
-    fn only_sends(&self) -> bool {
         self.sending_since.is_some_and(|since| self.last_absent.saturating_duration_since(since) >= MIN_SENDING)
+            && now.saturating_duration_since(self.last_absent) < PROBATION
     }
 }
 
@@ -143,10 +131,12 @@ impl Deaths {
             return on_probation;
         }
         let is_replaced = member.verdict == MemberVerdict::Replaced;
-        let death = known.filter(|death| death.member.since == member.since).unwrap_or_else(|| Death {
+        let same = known.filter(|death| death.member.since == member.since);
+        let continued = on_probation.map(|death| Death { member, ..death });
+        let death = same.or(continued).unwrap_or_else(|| Death {
             member,
             timestamp: now.unix_secs().max(entry.timestamp),
-            sending_since: on_probation.and_then(|death| death.sending_since),
+            sending_since: None,
             last_absent: now.mono,
             is_predecessor: self.moves.contains_key(id),
         });
@@ -194,11 +184,7 @@ impl Deaths {
     /// Returns the instances whose own members have failed. A leave is no failure.
     pub(super) fn failures(&self) -> Failures {
         let has_failed = |death: &Death| death.member.verdict == MemberVerdict::Failed && !death.is_predecessor;
-        let failure = |death: &Death| Failure { timestamp: death.timestamp, only_sends: death.only_sends() };
-        self.by_id
-            .iter()
-            .filter(|(_, death)| has_failed(death))
-            .map(|(id, death)| (id.clone(), failure(death)))
-            .collect()
+        let failed = self.by_id.iter().filter(|(_, death)| has_failed(death));
+        failed.map(|(id, death)| (id.clone(), death.timestamp)).collect()
     }
 }

@@ -214,7 +214,7 @@ pub(super) fn problem(
             "Start more instances, or lower replication_factor. If the instances are running, check that they use the \
              ring key {key:?} (kv.prefix and rings[].key)"
         ),
-        (RingFault::Degraded, _) if suspect == Suspect::Inbound => {
+        (RingFault::Degraded, []) if suspect == Suspect::Inbound => {
             "Check the firewall, the advertised address and the encryption keys of each unreachable node".to_owned()
         }
         (RingFault::Degraded, []) => "Restart the dead instances. If they are running, check the network".to_owned(),

@@ -392,7 +392,7 @@ fn owners_of_partitions_need_neither_tokens_nor_a_zone_for_each_replica() {
 }
 
 #[test]
-fn an_instance_that_only_sends_is_not_to_be_forgotten_while_lookups_skip_it() {
+fn an_instance_that_only_sends_stays_in_the_lookups_while_gossip_admits_it_and_declares_it_dead() {
     let mut ring = Scenario::new(5, 3);
     ring.sightings = Sightings::with_gossip_deaths(ring.options.heartbeat_timeout);
     let failed = MemberVerdict::Failed;
@@ -402,6 +402,6 @@ fn an_instance_that_only_sends_is_not_to_be_forgotten_while_lookups_skip_it() {
         ring.check();
     }
     let (verdict, faults) = ring.check();
-    assert_eq!(verdict.dead_instances, 1);
+    assert_eq!((verdict.dead_instances, verdict.unreachable), (0, vec!["n2".to_owned()]));
     assert!(faults[0].1.contains("firewall") && !faults[0].1.contains("forget"), "{faults:?}");
 }

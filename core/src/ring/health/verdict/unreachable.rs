@@ -17,7 +17,7 @@ impl<'a> Unreachable<'a> {
         let mut found = Self::default();
         for (one, last) in snapshot.heartbeats().filter(|(_, last)| last.fresh) {
             match failures.get(&one.id) {
-                Some(failure) if failure.timestamp < last.timestamp => found.sending.push(&*one.id),
+                Some(failure) if *failure < last.timestamp => found.sending.push(&*one.id),
                 Some(_) => found.silent.push(&*one.id),
                 None => {}
             }
