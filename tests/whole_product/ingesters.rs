@@ -10,11 +10,12 @@ mod fleet;
 mod migration;
 
 use annulus_core::test_support::seeds::seeds;
-use ingester::actor::PAGE;
+use ingester::actor::{Adopt, PAGE, Push, Refusal};
 use rand::seq::SliceRandom as _;
 
 use self::episodes::{Episode, OPERATIONS};
 use self::fleet::{Callback, Fleet};
+use crate::SECOND;
 
 fn run(seed: u64, per_zone: usize, mut episodes: Vec<Episode>) {
     let mut fleet = Fleet::start(seed, per_zone, Callback::Example);
@@ -39,6 +40,23 @@ fn queries_and_hand_overs_continue_beyond_one_page() {
     (0..2).for_each(|_| fleet.write("small-0", PAGE - 1));
     episodes::replace_every_ingester(&mut fleet);
     fleet.audit();
+}
+
+/// Two ingesters that leave together could otherwise hand their lines to each other.
+#[test]
+fn a_leaving_ingester_adopts_no_lines() {
+    let fleet = Fleet::start(0, 1, Callback::Example);
+    let number = fleet.ingesters()[0];
+    let ring = fleet.ring(number).snapshot();
+    let instance = ring.instance(fleet.cluster.node(number).id()).unwrap();
+    let adopt = || {
+        let lines = Push { tenant: "small-0".to_owned(), lines: Vec::new() };
+        fleet.cluster.run(fleet.client().ingesters.actors.ask(instance, Adopt(lines))).unwrap()
+    };
+    adopt().unwrap();
+    fleet.cluster.begin_leave(number);
+    fleet.cluster.advance(SECOND / 2);
+    assert!(matches!(adopt(), Err(Refusal::Leaving)));
 }
 
 mod slow {

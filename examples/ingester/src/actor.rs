@@ -55,6 +55,9 @@ pub enum Refusal {
     /// The sender's view of the ring differs from the ingester's.
     #[error("the ingester is not an active replica of these streams")]
     NotReplica,
+    /// The sender has not seen that the ingester is leaving too.
+    #[error("the ingester is leaving")]
+    Leaving,
     /// The disk has failed.
     #[error("cannot write the log: {0}")]
     Disk(String),
@@ -113,6 +116,10 @@ impl Handler<Adopt> for Ingester {
     type Result = Result<(), Refusal>;
 
     fn handle(&mut self, Adopt(push): Adopt, _: &mut Context<Self>) -> Self::Result {
+        // This ingester's last hand-over may have passed these lines already. The sender plans again.
+        if self.ring.own().is_some_and(|own| own.state == InstanceState::Leaving) {
+            return Err(Refusal::Leaving);
+        }
         self.store(push)
     }
 }

@@ -86,7 +86,7 @@ impl HandOver {
     /// Returns the instances to ask for the names of their tenants.
     ///
     /// For an instance that sends, this is the instance itself. For one that fetches, these are the other instances of
-    /// the ring. Those that are down are left out, as long as the others know every tenant that a quorum has stored.
+    /// the ring. Those that are unhealthy are left out, as long as the others know every tenant that a quorum has stored.
     #[must_use]
     pub fn sources(&self) -> Vec<RingInstance> {
         self.plan.sources()
@@ -98,7 +98,8 @@ impl HandOver {
     /// A service without tenants uses one name for all its data, here and in its lookups.
     ///
     /// A range can be listed for several instances, and again in later calls. The receiver must therefore merge the
-    /// data with its own, and never let an older row replace a newer one.
+    /// data with its own, and never let an older row replace a newer one. It must refuse the data while its own instance
+    /// is LEAVING, so that the call fails and is repeated with another receiver.
     #[must_use]
     pub fn transfers(&self, tenant: &str) -> Vec<Transfer> {
         let size = self.shard_sizes.as_ref().map_or(0, |size| size(&self.ring, tenant));
