@@ -184,6 +184,9 @@ impl Fleet {
         let failures = self.record.borrow().failures.clone();
         assert!(failures.is_empty(), "{} failures while {}; the first: {}", failures.len(), self.step, failures[0]);
         self.step = format!("{} (from {:.0?})", step.into(), self.cluster.elapsed());
+        if crate::batch::is_only_seed() {
+            println!("{}", self.step);
+        }
     }
 
     pub(super) fn ring(&self, number: usize) -> RingHandle {
