@@ -67,13 +67,21 @@ mod slow {
 
     use super::*;
 
+    fn run_with_migration(seed: u64) {
+        let per_zone = [2, 1, 2, 1, 2, 1, 2, 3][seed as usize % 8];
+        run(seed, per_zone, [&OPERATIONS[..], &[migration::migrate as Episode]].concat());
+    }
+
+    #[test]
+    fn replacements_that_displace_dead_ingesters_from_a_shard_get_their_lines() {
+        run_with_migration(112);
+    }
+
     #[test]
     fn migrating_fleets_keep_every_acknowledged_line() {
         let mut failures = Vec::new();
         for seed in seeds(0..repetitions(4, 200)) {
-            let per_zone = [2, 1, 2, 1, 2, 1, 2, 3][seed as usize % 8];
-            let episodes = [&OPERATIONS[..], &[migration::migrate as Episode]].concat();
-            if let Err(panic) = catch_unwind(|| run(seed, per_zone, episodes)) {
+            if let Err(panic) = catch_unwind(|| run_with_migration(seed)) {
                 failures.push(format!("ANNULUS_SEED={seed}: {}", panic_text(&*panic)));
             }
         }

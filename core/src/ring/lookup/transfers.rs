@@ -6,7 +6,7 @@
 //! - An instance sends a range to its successor when it stops being a replica. That covers the writes that it accepted
 //!   while the successor was fetching.
 //! - When a replica disappears from the ring, the others send the range to the new replica. The ring does not show
-//!   whether the departed instance has done so itself.
+//!   whether the departed instance has done so itself. The same applies when a dead replica is displaced.
 //! - An instance that may hold keys outside its ranges sends those to their replicas. A leaving instance always does.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -161,15 +161,19 @@ impl TransferPlan {
         replicas
     }
 
-    /// Returns a key's new replicas, if this instance remains a replica and another one has left the ring.
+    /// Returns a key's new replicas, if this instance remains a replica and another one cannot send the key.
     fn replacements(&self, before: &Shard, after: &Shard, key: u32) -> Vec<&RingInstance> {
         let replicas = |shard: &Shard| shard.topology().replicas(key, Operation::WriteNoExtend);
         let previous = instances(&self.before, &replicas(before));
         let was_replica = |id: &Arc<str>| previous.iter().any(|one| one.id == *id);
-        if !was_replica(&self.id) || previous.iter().all(|one| self.after.instance(&one.id).is_some()) {
+        let mut current = instances(&self.after, &replicas(after));
+        let is_lost = |one: &&RingInstance| {
+            let is_displaced = current.iter().all(|replica| replica.id != one.id);
+            self.after.instance(&one.id).is_none() || (is_displaced && self.standing(one) == Standing::Unhealthy)
+        };
+        if !was_replica(&self.id) || !previous.iter().any(is_lost) {
             return Vec::new();
         }
-        let mut current = instances(&self.after, &replicas(after));
         current.retain(|one| !was_replica(&one.id));
         current
     }
