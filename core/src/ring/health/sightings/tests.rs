@@ -188,7 +188,7 @@ fn every_death_counts_until_a_heartbeat_or_gossip_contradicts_it() {
         watcher.members.by_name.remove("a");
         assert!(!watcher.pass(5), "gossip has forgotten the member");
         watcher.beat("a", clock_error);
-        assert!(watcher.pass(30));
+        assert!(watcher.pass(3), "the heartbeat of a restart arrives before its announcement");
         watcher.gossip("a", Alive);
         assert!(watcher.pass(1));
     }
