@@ -92,7 +92,7 @@ fn auto_forget_without_a_majority_needs_gossip_confirmation_or_observed_silence(
 
 /// Returns the removals that the next heartbeat defers.
 fn deferred(world: &mut World) -> Option<DeferredRemovals> {
-    world.now = world.now + SECOND * 6;
+    world.now = world.now + world.core.next_deadline().unwrap().saturating_duration_since(world.now.mono);
     world.core.handle(world.now, Input::Tick);
     let Some(Output::Cas { edit, .. }) = world.core.poll_output() else { panic!("no heartbeat") };
     edit.run(Some(&world.store), world.now).findings.held_back
