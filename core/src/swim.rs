@@ -29,7 +29,8 @@
 //!
 //! # Where Annulus differs from memberlist
 //!
-//! The wire format is the same. Only local behavior differs.
+//! The wire format is the same. Annulus nodes announce updates to each other in user messages, and send them on request.
+//! Otherwise only local behavior differs.
 //!
 //! * Incarnation numbers saturate instead of wrapping.
 //! * A dead message with a higher incarnation raises the stored one, so an old announcement cannot revive the member.
@@ -71,6 +72,7 @@
 //! | `rules` | admitting and applying alive, suspect and dead messages; suspicion timeouts |
 //! | `probing` | failure detection, responses to probes, and the local health score |
 //! | `gossip` | gossip rounds and broadcast queues |
+//! | `announce` | announcing updates, requesting them, and responding |
 //! | `push_pull` | full state exchanges over streams, and detecting that they stall |
 //! | `lifecycle` | joining, reconnecting, leaving, and detecting an earlier process with the same name |
 //! | `labels` | labels that peers send and accept |
@@ -85,6 +87,7 @@
 //! * *Lifeguard*: Dadgar, Phillips, Currey: Lifeguard: Local Health Awareness for More Accurate Failure Detection,
 //!   arXiv:1707.00788v2, by the name of the extension.
 
+mod announce;
 mod api;
 mod config;
 mod effects;
@@ -136,6 +139,8 @@ pub use zones::MAX_ZONES;
 pub use crate::wire::MAX_META;
 pub use crate::wire::message::UserBroadcast;
 
+use self::announce::fetch::Fetches;
+use self::announce::respond::Responses;
 use self::gossip::{EarlyRounds, GossipRounds};
 use self::labels::Labels;
 use self::labels::checks::LabelChecks;
@@ -169,6 +174,8 @@ pub struct Swim {
     reachability: ReachabilityCheck,
     gossip_rounds: GossipRounds,
     early_rounds: EarlyRounds,
+    fetches: Fetches,
+    responses: Responses,
     push_pulls: PushPulls,
     path_check: PathCheck,
     joins: Joins,
@@ -196,6 +203,11 @@ impl Swim {
         swim.shared.insert_self(now.mono);
         swim.start(now.mono);
         swim
+    }
+
+    /// Sets whether each packet needs a connection of its own. If so, only updates that exceed a packet are announced.
+    pub const fn set_packets_use_connections(&mut self, packets_use_connections: bool) {
+        self.shared.packets_use_connections = packets_use_connections;
     }
 
     /// Returns whether peers still reserve this node's name for another address, and so send it no gossip.
@@ -267,6 +279,8 @@ impl Swim {
             reachability: ReachabilityCheck::default(),
             gossip_rounds: GossipRounds::default(),
             early_rounds: EarlyRounds::default(),
+            fetches: Fetches::default(),
+            responses: Responses::default(),
             push_pulls: PushPulls::default(),
             path_check: PathCheck::default(),
             joins: Joins::default(),

@@ -102,6 +102,7 @@ impl Membership {
             }
             None => Swim::new(config, local, rng, nonces, now),
         };
+        swim.set_packets_use_connections(shared.packets_use_connections);
         if !seeds.is_empty() {
             swim.handle(now, Input::SetSeeds(seeds));
         }

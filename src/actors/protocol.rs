@@ -149,8 +149,8 @@ pub(crate) struct BroadcastError {
 /// A compact message from the local store to the stores of other nodes. Sent in batches.
 pub(crate) struct SendCompact(pub(crate) Outbound);
 
-/// Runs a gossip round now instead of at the next tick, to speed up leaving. Responds with the number of local updates
-/// still queued.
+/// Runs a gossip round now instead of at the next tick, to speed up leaving. The node sends whole updates from then
+/// on. Responds with the number of local updates still queued.
 pub(crate) struct GossipNow;
 message!(GossipNow => usize);
 

@@ -253,25 +253,22 @@ async fn serve(
             return Err(unread.error);
         }
     };
+    let is_user_message = matches!(message, StreamMessage::User(_));
     let answer = match message {
-        StreamMessage::User(request) if is_transfer(&request) => {
-            let response = transfer::respond(shared, &label, request).await;
-            // A small request yields a whole page, which a slow reader keeps in memory.
-            if !permit.try_grow(response.as_ref().map_or(0, |bytes| bytes.len())) {
-                return Err(ReadError::Overloaded.into());
-            }
-            response
-        }
+        StreamMessage::User(request) if is_transfer(&request) => transfer::respond(shared, &label, request).await,
         message => {
-            let is_one_way = matches!(message, StreamMessage::User(_));
             let response = shared.requests.send(StreamRequest { from, label, message }).await.unwrap_or_default();
-            if is_one_way && response.is_none() && shared.uses_receipts() {
+            if is_user_message && response.is_none() && shared.uses_receipts() {
                 // A memberlist peer has closed the connection already.
                 let _ = streams::write(&mut stream, &Bytes::from_static(RECEIPT)).await;
             }
             response
         }
     };
+    // A small request yields a whole page or many updates, which a slow reader keeps in memory.
+    if is_user_message && !permit.try_grow(answer.as_ref().map_or(0, Bytes::len)) {
+        return Err(ReadError::Overloaded.into());
+    }
     if let Some(bytes) = answer {
         streams::write(&mut stream, &bytes).await?;
     }

@@ -6,5 +6,6 @@ pub mod process_stats;
 #[cfg(feature = "virtual-time")]
 pub mod propagation;
 pub mod samples;
+pub mod spread;
 pub mod table;
 pub mod timing;

@@ -19,7 +19,7 @@ use annulus_core::sharding::frame::{
 };
 use annulus_core::sharding::transfer::{Manifest, Position, Query, Receipt};
 use annulus_core::swim::{Durable, Mirroring, RemovalWindow, Trailer};
-use annulus_core::wire::compact::{Beat, Compact, CompactMessage, Outbound, Symbol};
+use annulus_core::wire::compact::{Announcement, Beat, Compact, CompactMessage, Outbound, Symbol, update_id};
 use annulus_testkit::checks::releases::{Facts, assert_samples_unchanged, recording, released};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -98,6 +98,9 @@ fn released_compact_messages_keep_their_bytes() {
         ("store", CompactMessage::Store { id: ID, pairs: pairs() }),
         ("save", CompactMessage::Save { id: ID, pairs: pairs() }),
         ("stored", CompactMessage::Stored { id: ID, unix_millis: 1_700_000_000_123 }),
+        ("announce", CompactMessage::Announce(vec![Announcement { id: update_id(b"update"), size: 0x0a0b_0c0d }])),
+        ("fetch", CompactMessage::Fetch(vec![ID, 1])),
+        ("updates", CompactMessage::Updates(vec![pairs(), pairs()])),
     ];
 
     let mut facts = Facts::new();
@@ -133,6 +136,7 @@ fn released_metadata_keeps_its_bytes() {
         ("may-lack-values", Trailer { may_lack_values: true, ..member() }),
         ("confirms-absence", Trailer { confirms_absence: true, ..member() }),
         ("keyless-tombstones", Trailer { keyless_tombstones: true, ..member() }),
+        ("announcements", Trailer { announcements: true, ..member() }),
         ("ring-settings", Trailer { ring_settings: Some(Bytes::from_static(b"settings")), ..member() }),
     ];
 

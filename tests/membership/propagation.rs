@@ -7,6 +7,7 @@ use std::time::Duration;
 use annulus::testing::Cluster;
 use annulus_testkit::cluster::simulation::{Heartbeats, LargeCluster};
 use annulus_testkit::measure::propagation::measure;
+use annulus_testkit::measure::spread::{self, Setup};
 
 #[test]
 fn update_reaches_fifty_nodes_within_two_seconds() {
@@ -18,6 +19,14 @@ fn update_reaches_fifty_nodes_within_two_seconds() {
 fn update_reaches_every_node_with_ten_percent_packet_loss() {
     let lossy = measure(20, 150, 0.1, 2);
     assert!(lossy.all_max <= 2000.0, "{lossy:?}");
+}
+
+#[test]
+fn an_overwrite_reaches_each_of_thirty_peers_about_once() {
+    for (size, most_copies) in [(800, 4.0), (2000, 3.0), (100_000, 1.5)] {
+        let cost = spread::measure(Setup { nodes: 30, size, loss: 0.0, updates: 20 }, true);
+        assert!(cost.copies <= most_copies && cost.streams <= 45.0, "{size} bytes: {cost:?}");
+    }
 }
 
 /// Takes about ten seconds, because each of sixty nodes processes 3600 heartbeats.

@@ -177,7 +177,10 @@ impl Workload {
             // Prefer recent keys, so that old ones rest for longer than a tombstone lives.
             return *active.choose(&mut self.rng).max(active.choose(&mut self.rng)).unwrap();
         }
-        let name = format!("{}{}", TYPES[self.keys.len() % TYPES.len()].prefix(), self.keys.len());
+        let number = self.keys.len();
+        // The values are small. A long name makes an update large enough for gossip to announce it.
+        let padding = if number.is_multiple_of(3) { "-".repeat(128) } else { String::new() };
+        let name = format!("{}{number}{padding}", TYPES[number % TYPES.len()].prefix());
         self.keys.push(Key {
             name,
             changes_left: *[1, 3, 6, 12, 24, 48].choose(&mut self.rng).unwrap(),

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use annulus_core::sharding::frame::{Frame, MessageErrorKind, Request, Verb};
-use annulus_core::wire::compact::{Beat, Compact, CompactMessage, Symbol};
+use annulus_core::wire::compact::{Announcement, Beat, Compact, CompactMessage, Symbol, update_id};
 use annulus_core::wire::message::StreamMessage;
 use annulus_core::wire::{
     Compression, Key, Keyring, Label, PacketOptions, StreamDecoder, StreamSide, decode_packet, encode_message,
@@ -155,6 +155,10 @@ fn seeds() -> Result<Seeds> {
         ("larger", CompactMessage::RequestSketch(256)),
         ("keep", CompactMessage::Store { id: 1, pairs: Bytes::from_static(b"\0\0\0\x06\x0a\x04ring") }),
         ("kept", CompactMessage::Stored { id: 1, unix_millis: 1_800_000_000_000 }),
+        ("announce", CompactMessage::Announce(vec![Announcement { id: 1, size: 800 }])),
+        ("announce-large", CompactMessage::Announce(vec![Announcement { id: 1, size: 100_000 }])),
+        ("fetch", CompactMessage::Fetch(vec![update_id(targets::OFFERED_UPDATE), 2])),
+        ("updates", CompactMessage::Updates(vec![Bytes::from_static(b"\x0a\x04ring")])),
     ] {
         seeds.add("compact", name, Compact { from: "n1".into(), body: said }.encode());
     }

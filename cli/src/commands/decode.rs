@@ -1,5 +1,6 @@
 //! `annulus decode`: decodes captured gossip traffic with the same decoders that a node uses.
 
+mod announcements;
 mod hex;
 
 use std::path::PathBuf;
@@ -124,14 +125,15 @@ fn is_wide_hex(byte: &u8) -> bool {
     *byte == 0 || byte.is_ascii_hexdigit() || byte.is_ascii_whitespace()
 }
 
-/// Returns the inspection as JSON, adding a `kv` field to each message that carries store data.
+/// Returns the inspection as JSON. Adds a field `kv` to each message that carries store data, and `announcements` to
+/// each that announces, requests or delivers updates.
 fn json(seen: &Inspection) -> Value {
     let mut answer = seen.to_json();
     let shown = answer.get_mut("messages").and_then(Value::as_array_mut).into_iter().flatten();
     for (shown, message) in shown.zip(&seen.messages) {
-        if let (Value::Object(shown), Some(pairs)) = (shown, pairs(message)) {
-            shown.insert("kv".to_owned(), pairs);
-        }
+        let Value::Object(shown) = shown else { continue };
+        shown.extend(pairs(message).map(|pairs| ("kv".to_owned(), pairs)));
+        shown.extend(announcements::json(message).map(|message| ("announcements".to_owned(), message)));
     }
     answer
 }
@@ -139,16 +141,19 @@ fn json(seen: &Inspection) -> Value {
 /// Returns the key-value pairs in a message, if it has any.
 fn pairs(message: &Inspected) -> Option<Value> {
     match message {
-        Inspected::Packet(Message::User(payload)) | Inspected::Stream(StreamMessage::User(payload)) => {
-            let found = KeyValuePair::from_bytes(payload.clone()).ok().filter(|found| !found.codec.is_empty());
-            found.as_ref().map(pair)
-        }
+        Inspected::Packet(Message::User(payload)) | Inspected::Stream(StreamMessage::User(payload)) => update(payload),
         Inspected::Stream(StreamMessage::PushPull(push_pull)) if !push_pull.user_state.is_empty() => {
             let pairs: Result<Vec<_>, _> = read_state(push_pull.user_state.clone(), MAX_PAIRS).collect();
             pairs.map(|pairs| pairs.iter().map(pair).collect()).ok()
         }
         _ => None,
     }
+}
+
+/// Returns the key-value pair of a user message, if it is one.
+fn update(payload: &Bytes) -> Option<Value> {
+    let found = KeyValuePair::from_bytes(payload.clone()).ok().filter(|found| !found.codec.is_empty());
+    found.as_ref().map(pair)
 }
 
 fn pair(pair: &KeyValuePair) -> Value {

@@ -10,6 +10,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use annulus_core::kv::pair::KeyValuePair;
+use annulus_core::wire::compact::{Announcement, Compact, CompactMessage, update_id};
+use annulus_core::wire::{Message, encode_message};
 use annulus_testkit::child_process::ChildGuard;
 use annulus_testkit::cluster::agent::{Agent, annulus_command};
 use annulus_testkit::cluster::fleet::{MIRROR, RING_KEY};
@@ -633,6 +636,25 @@ fn decode_prints_golden_vectors_as_one_json_object() {
     let store = decoded(&["--transport", "grafana"], golden("dskit-packet-kv-cas-plain").as_bytes());
     assert_eq!(names(&store)[0], "grafana");
     assert!(store["messages"][0]["kv"]["codec"].is_string(), "{store}");
+}
+
+#[test]
+fn decode_shows_announcements_requests_and_responses() {
+    let shown = |body| {
+        let packet = encode_message(&Message::User(Compact { from: "n1".into(), body }.encode()));
+        decoded(&["--raw"], &packet)["messages"][0]["announcements"].clone()
+    };
+    let update = KeyValuePair { key: "ring".into(), codec: "ringDesc".into(), ..KeyValuePair::default() }.to_bytes();
+    let id = update_id(&update);
+    let text = format!("{id:016x}");
+
+    let announce = shown(CompactMessage::Announce(vec![Announcement { id, size: 800 }]));
+    assert_eq!(announce, json!({ "kind": "announce", "from": "n1", "updates": [{ "id": text, "bytes": 800 }] }));
+    let fetch = shown(CompactMessage::Fetch(vec![id]));
+    assert_eq!(fetch, json!({ "kind": "fetch", "from": "n1", "updates": [{ "id": text }] }));
+    let response = shown(CompactMessage::Updates(vec![update]));
+    assert_eq!(response["updates"][0]["id"], text);
+    assert_eq!(response["updates"][0]["kv"]["key"], "ring");
 }
 
 #[test]

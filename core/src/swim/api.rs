@@ -116,8 +116,8 @@ pub enum Input {
     CheckLeave(Box<LeaveTerms>),
     /// Queues a broadcast to all members.
     Broadcast(UserBroadcast),
-    /// Runs a gossip round immediately.
-    GossipNow,
+    /// Runs a gossip round immediately, to empty the queues before a leave. From now on, updates are sent whole.
+    GossipBeforeLeave,
     /// Immediately gossips the broadcasts of this many local writes, so that they survive a crash of this node.
     GossipWrites(usize),
     /// Sends messages to single peers, or starts push/pulls. Messages for the same member share packets.

@@ -2,6 +2,7 @@
 //!
 //! Sources: SWIM §4.1; memberlist v0.6.0, state.go, `gossip`.
 
+pub(super) mod audience;
 pub(super) mod beat_queue;
 pub(super) mod broadcasts;
 pub(super) mod direct;
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use self::broadcasts::{MIN_TRANSMITS, StreamRound, Streamed};
+use self::broadcasts::{MIN_TRANSMITS, StreamRound, Streamed, size};
 use self::transmit_queue::Oversized;
 use super::effects::Effects;
 use super::members::member::Member;
@@ -22,7 +23,7 @@ use super::members::place::Place;
 use super::shared::Shared;
 use super::timers::Timer;
 use super::zones::Traffic;
-use crate::wire::compact::{BEAT_LEN, Beat, Compact, CompactMessage};
+use crate::wire::compact::{BEAT_LEN, Beat, CompactMessage};
 use crate::wire::message::{MemberState, Message};
 use crate::wire::{COMPOUND_HEADER, COMPOUND_PART, encode_message};
 
@@ -86,6 +87,8 @@ impl GossipRounds {
 pub(super) struct EarlyRounds {
     at: Option<Instant>,
     last: Option<Instant>,
+    /// Whether the next round goes to more members than usual.
+    is_wide: bool,
 }
 
 /// Delay before an early round, to batch updates that arrive together.
@@ -93,7 +96,11 @@ const BATCH_DELAY: Duration = Duration::from_millis(2);
 
 impl EarlyRounds {
     /// Requests an early round. At most four run per gossip interval.
-    pub(super) fn request(&mut self, now: Instant, shared: &mut Shared) {
+    ///
+    /// If the update `is_announced` to all members, the round is wide. That costs few bytes, and makes up for the time
+    /// that requests take, especially with packet loss.
+    pub(super) fn request(&mut self, now: Instant, is_announced: bool, shared: &mut Shared) {
+        self.is_wide |= is_announced && !shared.packets_use_connections;
         let interval = shared.config.gossip_interval;
         if self.at.is_some() || interval.is_zero() || shared.is_leaving {
             return;
@@ -106,9 +113,20 @@ impl EarlyRounds {
 
     /// Handles [`Timer::EarlyGossip`].
     pub(super) fn due(&mut self, now: Instant, shared: &mut Shared) {
-        *self = Self { at: None, last: Some(now) };
-        round(now, RoundScope::Updates, shared.config.gossip_nodes, shared);
+        let [_, limit] = shared.retransmit_limits();
+        let nodes = if self.is_wide { wide_fanout(limit, shared) } else { shared.config.gossip_nodes };
+        *self = Self { at: None, last: Some(now), is_wide: false };
+        round(now, RoundScope::Updates, nodes, shared);
     }
+}
+
+/// Returns the number of targets of a round that makes half of the `limit` transmissions.
+///
+/// Two wide rounds reach more members than many narrow ones, whose random targets overlap. With zone-aware routing,
+/// rounds keep their usual width, because fewer rounds would cross zones less often.
+fn wide_fanout(limit: u32, shared: &Shared) -> usize {
+    let wide = if Place::of(&shared.local.meta).is_some() { 0 } else { limit as usize / 2 };
+    wide.max(shared.config.gossip_nodes)
 }
 
 /// The broadcasts that a round sends.
@@ -186,11 +204,17 @@ fn stream_oversized(now: Instant, scope: RoundScope, targets: &[Arc<Member>], sh
         members: &shared.members,
         local: &shared.local.name,
     };
-    for Oversized { message, to } in shared.broadcasts.fetch_oversized(&round) {
-        for to in to {
+    for Oversized { transmission, to } in shared.broadcasts.fetch_oversized(&round) {
+        for target in targets {
+            let Some(to) = target.socket_addr().filter(|addr| to.contains(addr)) else { continue };
+            if transmission.update.is_some() && target.accepts_announcements() {
+                let announcement = shared.parts_for(target, std::slice::from_ref(&transmission));
+                shared.send_parts(to, &announcement, target.supports_checksums());
+                continue;
+            }
             shared.effects.stats.broadcasts_streamed += 1;
             // Queued messages are encoded for packets. Strip the type byte, because the stream encoder adds its own.
-            shared.stream_user(to, message.slice(1..));
+            shared.stream_user(to, transmission.message.slice(1..));
         }
     }
 }
@@ -228,15 +252,14 @@ fn round(now: Instant, scope: RoundScope, nodes: usize, shared: &mut Shared) {
             left = left.saturating_sub(beats.len() + COMPOUND_PART);
             parts.push(beats.clone());
         }
-        if scope == RoundScope::Updates {
-            parts.extend(shared.broadcasts.fetch_user(left, limits[1], own_types));
-        } else {
-            parts.extend(shared.broadcasts.fetch(left, limits, own_types));
-        }
+        let mut broadcasts = match scope {
+            RoundScope::Updates => shared.broadcasts.fetch_user(left, limits[1], own_types),
+            RoundScope::All | RoundScope::Extra => shared.broadcasts.fetch(left, limits, own_types),
+        };
         if full_beats {
-            let taken: usize = parts.iter().map(|part| part.len() + COMPOUND_PART).sum();
-            parts.extend(shared.broadcasts.fetch_full_beats(room.saturating_sub(taken), limits[0]));
+            broadcasts.extend(shared.broadcasts.fetch_full_beats(left.saturating_sub(size(&broadcasts)), limits[0]));
         }
+        parts.extend(shared.parts_for(&target, &broadcasts));
         send_parts(&target, &parts, &mut last, shared);
     }
 }
@@ -253,11 +276,8 @@ fn beats(readers: usize, room: usize, shared: &mut Shared) -> Vec<Bytes> {
     // and a member that misses one gets the next.
     let beats = shared.broadcasts.beats.fetch(half + MAX_BEAT_PACKETS * whole, times, MIN_TRANSMITS);
     let (first, rest) = beats.split_at(half.min(beats.len()));
-    let message = |beats: &[Beat]| {
-        encode_message(&Message::User(
-            Compact { from: from.clone(), body: CompactMessage::Beats(beats.to_vec()) }.encode(),
-        ))
-    };
+    let message =
+        |beats: &[Beat]| encode_message(&Message::User(shared.compact(CompactMessage::Beats(beats.to_vec()))));
     first.chunks(half).chain(rest.chunks(whole)).map(message).collect()
 }
 

@@ -44,6 +44,7 @@ struct Probe {
     seq_no: u32,
     target: NodeName,
     incarnation: u32,
+    started: Instant,
     deadline: Instant,
     timers: [TimerId; 2],
     nacks_expected: u32,
@@ -119,6 +120,7 @@ impl Probing {
             seq_no,
             target: target.name.clone(),
             incarnation: target.incarnation,
+            started: now,
             deadline,
             timers,
             nacks_expected: 0,
@@ -157,6 +159,10 @@ impl Probing {
         }
         let by_helper = probe.helpers.iter().any(|helper| is_same_address(*helper, from));
         shared.effects.stats.probes_saved_by_helpers += u64::from(by_helper);
+        if !by_helper {
+            // Let a slow sample fade over a few probes, because those go to members at different distances.
+            shared.round_trip = now.saturating_duration_since(probe.started).max(shared.round_trip * 7 / 8);
+        }
         let way = if by_helper { ProbeWay::Helpers } else { ProbeWay::Packets };
         self.detours.record(now, &probe.target, way);
         shared.answered_by(&probe.target, way);

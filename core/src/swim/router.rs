@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Swim;
+use super::announce::respond;
 use super::api::{ExchangeId, Input, Output};
 use super::gossip::direct::{send_compact, send_user};
 use super::gossip::writes::gossip_writes;
@@ -22,7 +23,7 @@ use super::rules::admission::Origin;
 use super::rules::{MemberChange, MemberMessage};
 use super::timers::Timer;
 use crate::clock::Now;
-use crate::wire::compact::Outbound;
+use crate::wire::compact::{Compact, CompactMessage, Outbound, is_about_announcements};
 use crate::wire::message::{Ack, Message, PushPull, StreamMessage};
 use crate::wire::{Label, WireError, decode_packet};
 
@@ -85,12 +86,15 @@ impl Swim {
             Input::Broadcast(broadcast) => {
                 // Heartbeats need no early round: they are frequent, and a member that misses one gets the next.
                 let rebroadcast = broadcast.beats.is_empty() && !broadcast.local;
-                shared.broadcast_user(broadcast);
+                let is_announced = shared.broadcast_user(now, broadcast);
                 if rebroadcast {
-                    self.early_rounds.request(now, shared);
+                    self.early_rounds.request(now, is_announced, shared);
                 }
             }
-            Input::GossipNow => gossip_now(now, shared),
+            Input::GossipBeforeLeave => {
+                shared.begin_shutdown();
+                gossip_now(now, shared);
+            }
             Input::GossipWrites(writes) => gossip_writes(now, writes, shared),
             Input::Send(messages) => self.on_send(now, messages),
             Input::UpdateMeta(meta) => shared.update_meta(meta),
@@ -113,6 +117,12 @@ impl Swim {
             Timer::RelayEnd(seq_no) => self.responder.end_due(seq_no),
             Timer::Gossip => self.gossip_rounds.due(now, due, shared),
             Timer::EarlyGossip => self.early_rounds.due(now, shared),
+            Timer::Fetch => self.fetches.batch_due(now, shared),
+            Timer::RetryFetch(ids) => self.fetches.retry_due(now, ids, shared),
+            Timer::ExpireUpdates => {
+                self.responses.expire(now);
+                shared.seen.expiry_due(now, shared.broadcasts.expire_kept(), &mut shared.effects);
+            }
             Timer::PushPull => {
                 let has_name = !self.twin.is_checking() && !self.fast_rejoin.awaits_name(shared);
                 self.push_pulls.interval_due(now, due, has_name, shared);
@@ -219,7 +229,8 @@ impl Swim {
             Message::Alive(alive) => self.apply(now, MemberMessage::Alive(alive, Origin::Packet(from))),
             Message::Suspect(suspect) => self.apply(now, MemberMessage::Suspect(suspect)),
             Message::Dead(dead) => self.apply(now, MemberMessage::Dead(dead)),
-            Message::User(bytes) => self.on_user_message(bytes),
+            Message::User(bytes) if is_about_announcements(&bytes) => self.on_announcement_packet(now, bytes),
+            Message::User(bytes) => self.on_user_message(now, bytes),
         }
     }
 
@@ -237,10 +248,47 @@ impl Swim {
         }
     }
 
-    fn on_user_message(&mut self, bytes: Bytes) {
+    fn on_user_message(&mut self, now: Instant, bytes: Bytes) {
         if !bytes.is_empty() {
+            self.shared.see_update(now, &bytes);
             self.shared.effects.push(Output::UserMessage { bytes });
         }
+    }
+
+    // Announced updates
+
+    fn on_announcement_packet(&mut self, now: Instant, bytes: Bytes) {
+        let shared = &mut self.shared;
+        match Compact::decode(bytes) {
+            Ok(Compact { from, body: CompactMessage::Announce(announcements) }) => {
+                self.fetches.announced(now, &from, &announcements, shared);
+            }
+            Ok(Compact { from, body: CompactMessage::Fetch(ids) }) => {
+                self.responses.in_packets(now, &from, &ids, shared);
+            }
+            Ok(_) | Err(_) => shared.effects.stats.refuse_message("announcement_invalid"),
+        }
+    }
+
+    /// Returns the response to a stream that should carry a request for updates.
+    fn on_fetch_request(&mut self, label: &Label, bytes: Bytes) -> Option<Bytes> {
+        let Ok(Compact { from, body: CompactMessage::Fetch(ids) }) = Compact::decode(bytes) else {
+            self.shared.effects.stats.refuse_message("announcement_invalid");
+            return None;
+        };
+        Some(respond::on_stream(&from, &ids, label, &mut self.shared))
+    }
+
+    fn on_fetch_response(&mut self, now: Instant, exchange: ExchangeId, response: Option<StreamMessage>) {
+        if let Some(StreamMessage::User(bytes)) = response {
+            match Compact::decode(bytes) {
+                Ok(Compact { body: CompactMessage::Updates(updates), .. }) => {
+                    updates.into_iter().for_each(|update| self.on_user_message(now, update));
+                }
+                Ok(_) | Err(_) => self.shared.effects.stats.refuse_message("announcement_invalid"),
+            }
+        }
+        self.fetches.stream_ended(now, exchange, &mut self.shared);
     }
 
     // Members
@@ -312,8 +360,9 @@ impl Swim {
                 self.reachability.pinged(&ping, &self.shared);
                 self.responder.stream_ping(&ping, &label, &mut self.shared)
             }
+            StreamMessage::User(bytes) if is_about_announcements(&bytes) => self.on_fetch_request(&label, bytes),
             StreamMessage::User(bytes) => {
-                self.on_user_message(bytes);
+                self.on_user_message(now, bytes);
                 None
             }
             StreamMessage::Ack(_) | StreamMessage::Error(_) => {
@@ -330,6 +379,9 @@ impl Swim {
         exchange: ExchangeId,
         result: Result<Option<StreamMessage>, ContactError>,
     ) {
+        if self.fetches.has_stream(exchange) {
+            return self.on_fetch_response(now, exchange, result.unwrap_or_default());
+        }
         if let Ok(Some(StreamMessage::Ack(ack))) = &result {
             self.reachability.stream_answered(now, &self.shared);
             self.leave_check.ack(ack.seq_no);

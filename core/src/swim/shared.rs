@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rand::rngs::{SmallRng, StdRng};
 
+use super::announce::seen::SeenUpdates;
 use super::api::{ExchangeId, LocalNode, Output};
 use super::config::SwimConfig;
 use super::effects::Effects;
-use super::gossip::broadcasts::{Audience, Broadcasts, MIN_TRANSMITS, retransmit_limit};
+use super::gossip::audience::Audience;
+use super::gossip::broadcasts::{Broadcasts, MIN_TRANSMITS, retransmit_limit};
 use super::members::member::Member;
 use super::members::table::MemberTable;
 use super::probing::awareness::Awareness;
@@ -28,18 +30,26 @@ pub(super) struct Shared {
     pub(super) local: LocalNode,
     /// Whether this node is leaving or has left. Never reset.
     pub(super) is_leaving: bool,
+    /// Whether this node is about to leave. It then sends whole updates, because it may be gone before a request arrives.
+    is_shutting_down: bool,
+    /// Whether each packet needs a connection of its own.
+    pub(super) packets_use_connections: bool,
     pub(super) members: MemberTable,
     pub(super) zones: Zones,
     /// Another address that has just announced this node's name. The router takes it, and starts to check it.
     pub(super) reported_twin: Option<SocketAddr>,
     /// When a probe last got no direct ack in time.
     pub(super) ack_missed_at: Option<Instant>,
+    /// The longest round trip of the recent probes.
+    pub(super) round_trip: Duration,
     /// The local health score.
     pub(super) awareness: Awareness,
     pub(super) broadcasts: Broadcasts,
+    pub(super) seen: SeenUpdates,
     pub(super) effects: Effects,
-    /// The member table's change count, and the `Audience` that was computed at that count.
-    audience: (u64, Audience),
+    audience: Audience,
+    /// The member table's change count when `audience` was computed.
+    audience_at: Option<u64>,
 }
 
 impl Shared {
@@ -51,12 +61,17 @@ impl Shared {
             config,
             local,
             is_leaving: false,
+            is_shutting_down: false,
+            packets_use_connections: false,
             reported_twin: None,
             ack_missed_at: None,
+            round_trip: Duration::ZERO,
             members: MemberTable::new(&mut nonces),
             broadcasts: Broadcasts::new(),
+            seen: SeenUpdates::default(),
             effects: Effects::new(rng, nonces),
-            audience: (u64::MAX, Audience::default()),
+            audience: Audience::default(),
+            audience_at: None,
         }
     }
 
@@ -69,25 +84,34 @@ impl Shared {
         self.members.iter().any(|member| member.is_live() && member.name != self.local.name)
     }
 
-    /// Returns the kinds of live peers in the cluster.
+    /// Returns the kinds of live peers in the cluster, and adapts the queues if those have changed.
     pub(super) fn audience(&mut self) -> Audience {
         let changes = self.members.changes();
-        if self.audience.0 != changes {
-            let mut audience = Audience::default();
-            for member in self.members.iter().filter(|member| member.is_live() && member.name != self.local.name) {
-                let which = if member.reads_compact() { &mut audience.compact } else { &mut audience.others };
-                *which = true;
-                audience.own_types |= member.reads_own_types();
-            }
-            self.audience = (changes, audience);
+        if self.audience_at.replace(changes) != Some(changes) {
+            let own = self.members.get(&self.local.name);
+            let announces = !self.is_shutting_down && own.is_some_and(|own| own.accepts_announcements());
+            let peers = self.members.iter().filter(|member| member.is_live() && member.name != self.local.name);
+            self.audience = Audience::of(peers.map(|peer| &**peer), announces);
+            self.broadcasts.announce_to(self.audience, self.config.gossip_nodes);
         }
-        self.audience.1
+        self.audience
     }
 
-    /// Queues a user broadcast.
-    pub(super) fn broadcast_user(&mut self, broadcast: UserBroadcast) {
+    /// Prepares for a leave, by sending whole updates from now on.
+    pub(super) fn begin_shutdown(&mut self) {
+        if !std::mem::replace(&mut self.is_shutting_down, true) {
+            self.audience_at = None;
+        }
+    }
+
+    /// Queues a user broadcast. Returns whether it is announced to all of its recipients.
+    pub(super) fn broadcast_user(&mut self, now: Instant, broadcast: UserBroadcast) -> bool {
         let audience = self.audience();
-        self.effects.stats.broadcasts_dropped += self.broadcasts.push_user(broadcast, audience) as u64;
+        let recipients = if broadcast.annulus_only { audience.of_own_types } else { audience.of_all };
+        // A heartbeat has a compact encoding of its own.
+        let update = if broadcast.beats.is_empty() { self.see_update(now, &broadcast.payload) } else { None };
+        self.effects.stats.broadcasts_dropped += self.broadcasts.push_user(broadcast, update, audience) as u64;
+        update.is_some() && recipients.all_accept()
     }
 
     /// Returns the reply address for outgoing pings.
@@ -122,9 +146,21 @@ impl Shared {
         self.send_packets(to, &packets);
     }
 
-    /// Builds packets from encoded messages.
-    pub(super) fn packets(&mut self, parts: &[Bytes], crc: bool) -> Vec<Bytes> {
-        encode_packets(parts, &self.config.packet, crc, &mut self.effects.nonces)
+    /// Builds packets from encoded messages, each with as many as fit.
+    pub(super) fn packets(&mut self, mut parts: &[Bytes], crc: bool) -> Vec<Bytes> {
+        let room = self.message_budget().saturating_sub(COMPOUND_HEADER);
+        let mut packets = Vec::new();
+        while !parts.is_empty() {
+            let mut size = 0;
+            let fitting = parts.iter().take_while(|part| {
+                size += COMPOUND_PART + part.len();
+                size <= room
+            });
+            let (first, rest) = parts.split_at(fitting.count().max(1));
+            packets.extend(encode_packets(first, &self.config.packet, crc, &mut self.effects.nonces));
+            parts = rest;
+        }
+        packets
     }
 
     /// Sends packets that are already built, so that they can be reused for several members.
@@ -145,12 +181,13 @@ impl Shared {
         let first = encode_message(message);
         let room = self.message_budget().saturating_sub(COMPOUND_HEADER + COMPOUND_PART + first.len());
         let limits = self.retransmit_limits();
-        let mut parts = vec![first];
         // Annulus-only value types are sent only in gossip rounds.
-        parts.extend(match self.zones.is_in_other_zone(member) {
+        let broadcasts = match self.zones.is_in_other_zone(member) {
             true => self.broadcasts.members.fetch(room, COMPOUND_PART, limits[0]),
             false => self.broadcasts.fetch(room, limits, false),
-        });
+        };
+        let mut parts = vec![first];
+        parts.extend(self.parts_for(member, &broadcasts));
         self.send_parts(to, &parts, member.supports_checksums() && parts.len() > 1);
     }
 
@@ -165,11 +202,16 @@ impl Shared {
     /// Pings a member over a stream. Returns `None` if the member does not support that.
     pub(super) fn stream_ping(&mut self, member: &Member, seq_no: u32, timeout: Duration) -> Option<ExchangeId> {
         let to = member.socket_addr().filter(|_| member.supports_stream_pings())?;
-        let exchange = self.effects.next_exchange();
         let ping = Ping { seq_no, node: member.name.clone(), source: self.source() };
-        let bytes = encode_request(&StreamMessage::Ping(ping), &self.config.packet, &mut self.effects.nonces);
+        Some(self.stream_request(to, &StreamMessage::Ping(ping), timeout))
+    }
+
+    /// Sends a request over its own stream, and waits for the response.
+    pub(super) fn stream_request(&mut self, to: SocketAddr, request: &StreamMessage, timeout: Duration) -> ExchangeId {
+        let exchange = self.effects.next_exchange();
+        let bytes = encode_request(request, &self.config.packet, &mut self.effects.nonces);
         self.effects.push(Output::OpenStream { exchange, to, bytes, expect_reply: true, timeout });
-        Some(exchange)
+        exchange
     }
 
     /// Queues a membership message about the member `name`.

@@ -1,6 +1,7 @@
 //! Tests the membership core on a virtual network, with single messages, and with random bytes.
 #![allow(clippy::unwrap_used)]
 
+mod announcements;
 mod broadcasts;
 mod cluster;
 mod detection;

@@ -29,6 +29,12 @@ pub(super) enum Timer {
     Gossip,
     /// Run an early gossip round.
     EarlyGossip,
+    /// Request the announced updates that are due.
+    Fetch,
+    /// Request those of these updates again that have not arrived.
+    RetryFetch(Vec<u64>),
+    /// Expire the ids of seen updates, and the updates that are kept for requests.
+    ExpireUpdates,
     /// Start the periodic push/pull.
     PushPull,
     /// Contact missing seeds and failed members.

@@ -5,6 +5,10 @@
 //!
 //! The targets use only the public API, because remote input cannot reach any other code.
 
+mod announcements;
+
+pub use self::announcements::OFFERED_UPDATE;
+
 use std::sync::Arc;
 
 use crate::clock::Now;
@@ -343,12 +347,13 @@ fn check_inspection(seen: &Inspection, len: usize) {
     assert_eq!(json["error"].is_null(), seen.is_ok());
 }
 
-/// Fuzzes the compact encoding. Decoded messages must survive a round trip, and a gossip store must handle any input.
+/// Fuzzes the compact encoding. Decoded messages must survive a round trip, and both cores must handle any input.
 pub fn compact(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     if let Ok(message) = Compact::decode(bytes.clone()) {
         assert_eq!(Compact::decode(message.encode()), Ok(message));
     }
+    announcements::deliver(&bytes);
     let codecs = Arc::new(Codecs::default());
     codecs.register_key("ring", Arc::new(RingCodec));
     let config = GossipConfig { node: Some(NodeName::from("me")), ..GossipConfig::default() };

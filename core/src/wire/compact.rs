@@ -1,4 +1,4 @@
-//! The compact encoding: Annulus-only messages for heartbeats and state comparison.
+//! The compact encoding: Annulus-only messages for heartbeats, state comparison and announcements of updates.
 //!
 //! They travel as user messages, so they work with every transport, label and key. They are sent only to members that
 //! advertise support in their [`Trailer`](crate::swim::Trailer). dskit would parse one as protobuf and count it as
@@ -21,11 +21,19 @@
 //! | 7 store | a request ID (8 bytes); then key-value pairs as in the state of a push/pull |
 //! | 8 stored | the request ID; the sender's time in milliseconds since the Unix epoch (8 bytes) |
 //! | 10 save | the same as store, with one pair |
+//! | 11 announce | per update its [id](update_id) (8 bytes) and its length (4 bytes) |
+//! | 12 fetch | ids of updates, 8 bytes each |
+//! | 13 updates | per update its length (4 bytes) and its bytes |
 //!
 //! Kind 9 is a [transfer](crate::kv::gossip::transfer), which has its own layout and travels only on streams.
 
+mod announcement;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+pub(crate) use self::announcement::{ANNOUNCEMENT_LEN, MAX_FETCHED};
+pub use self::announcement::{Announcement, update_id};
+use self::announcement::{get_announcements, get_updates, put_announcements, put_updates};
 pub use super::message::Beat;
 use super::message::NodeName;
 
@@ -34,6 +42,10 @@ pub const MAGIC: u8 = 0x07;
 
 /// The kind of [`CompactMessage::Save`].
 pub(crate) const SAVE: u8 = 10;
+
+const ANNOUNCE: u8 = 11;
+const FETCH: u8 = 12;
+const UPDATES: u8 = 13;
 
 /// Maximum encoded size of a beat, in bytes, if its timestamp is within a minute of the first beat's in the same
 /// message.
@@ -105,6 +117,13 @@ pub enum CompactMessage {
         /// The sender's time, in milliseconds since the Unix epoch.
         unix_millis: i64,
     },
+    /// Announces updates that the sender delivers on request.
+    Announce(Vec<Announcement>),
+    /// Requests the announced updates with these ids. If it arrives in a packet, the response is one user message for
+    /// each update.
+    Fetch(Vec<u64>),
+    /// Responds to a `Fetch` that arrived on a stream, with those of the updates that the sender still has.
+    Updates(Vec<Bytes>),
 }
 
 /// Why a compact message could not be decoded.
@@ -128,6 +147,12 @@ pub enum CompactError {
 #[must_use]
 pub fn is_compact(message: &[u8]) -> bool {
     message.first() == Some(&MAGIC)
+}
+
+/// Returns whether a user message announces, requests or delivers updates. The membership core handles these itself.
+#[must_use]
+pub fn is_about_announcements(message: &[u8]) -> bool {
+    matches!(message, [MAGIC, ANNOUNCE | FETCH | UPDATES, ..])
 }
 
 /// The path by which a message delivers updates, for tracking how updates reach a node.
@@ -164,8 +189,8 @@ impl Compact {
         out.put_slice(name);
         match &self.body {
             CompactMessage::Beats(beats) => put_beats(&mut out, beats),
-            CompactMessage::Request(digests) => {
-                digests.iter().for_each(|digest| out.put_u64_le(*digest));
+            CompactMessage::Request(hashes) | CompactMessage::Fetch(hashes) => {
+                hashes.iter().for_each(|hash| out.put_u64_le(*hash));
             }
             CompactMessage::Entries { is_response, pairs } => {
                 out.put_u8(u8::from(*is_response));
@@ -191,11 +216,13 @@ impl Compact {
                 out.put_u64_le(*id);
                 out.put_i64_le(*unix_millis);
             }
+            CompactMessage::Announce(announcements) => put_announcements(&mut out, announcements),
+            CompactMessage::Updates(updates) => put_updates(&mut out, updates),
         }
         out.freeze()
     }
 
-    /// Decodes a message. The result uses at most twice as much memory as the input.
+    /// Decodes a message. The result uses at most twice as much memory as the input, plus 128 KiB.
     ///
     /// # Errors
     /// Returns a [`CompactError`] if the message is invalid.
@@ -215,13 +242,7 @@ impl Compact {
         let from = NodeName::from(name);
         let body = match kind {
             1 => CompactMessage::Beats(get_beats(&mut bytes)?),
-            2 => {
-                let mut digests = Vec::with_capacity(bytes.len() / 8);
-                while bytes.has_remaining() {
-                    digests.push(bytes.try_get_u64_le().map_err(short)?);
-                }
-                CompactMessage::Request(digests)
-            }
+            2 => CompactMessage::Request(get_hashes(&mut bytes)?),
             3 => CompactMessage::Entries {
                 is_response: bytes.try_get_u8().map_err(short)? != 0,
                 pairs: std::mem::take(&mut bytes),
@@ -248,6 +269,9 @@ impl Compact {
             SAVE => {
                 CompactMessage::Save { id: bytes.try_get_u64_le().map_err(short)?, pairs: std::mem::take(&mut bytes) }
             }
+            ANNOUNCE => CompactMessage::Announce(get_announcements(&mut bytes)?),
+            FETCH => CompactMessage::Fetch(get_hashes(&mut bytes)?),
+            UPDATES => CompactMessage::Updates(get_updates(&mut bytes)?),
             kind => return Err(CompactError::Unknown(kind)),
         };
         if bytes.has_remaining() { Err(CompactError::Damaged) } else { Ok(Self { from, body }) }
@@ -266,8 +290,19 @@ impl CompactMessage {
             Self::Store { .. } => 7,
             Self::Stored { .. } => 8,
             Self::Save { .. } => SAVE,
+            Self::Announce(_) => ANNOUNCE,
+            Self::Fetch(_) => FETCH,
+            Self::Updates(_) => UPDATES,
         }
     }
+}
+
+fn get_hashes(bytes: &mut Bytes) -> Result<Vec<u64>, CompactError> {
+    let mut hashes = Vec::with_capacity(bytes.len() / 8);
+    while bytes.has_remaining() {
+        hashes.push(bytes.try_get_u64_le().map_err(|_| CompactError::Truncated)?);
+    }
+    Ok(hashes)
 }
 
 fn put_beats(out: &mut BytesMut, beats: &[Beat]) {
@@ -352,6 +387,7 @@ mod tests {
         let bytes = || proptest::collection::vec(any::<u8>(), 0..40).prop_map(Bytes::from);
         let symbol =
             (any::<u64>(), any::<u32>(), any::<i32>()).prop_map(|(sum, check, count)| Symbol { sum, check, count });
+        let announcement = (any::<u64>(), any::<u32>()).prop_map(|(id, size)| Announcement { id, size });
         prop_oneof![
             beats().prop_map(CompactMessage::Beats),
             proptest::collection::vec(any::<u64>(), 0..20).prop_map(CompactMessage::Request),
@@ -362,6 +398,9 @@ mod tests {
             (any::<u64>(), bytes()).prop_map(|(id, pairs)| CompactMessage::Store { id, pairs }),
             (any::<u64>(), bytes()).prop_map(|(id, pairs)| CompactMessage::Save { id, pairs }),
             (any::<u64>(), any::<i64>()).prop_map(|(id, unix_millis)| CompactMessage::Stored { id, unix_millis }),
+            proptest::collection::vec(announcement, 0..20).prop_map(CompactMessage::Announce),
+            proptest::collection::vec(any::<u64>(), 0..20).prop_map(CompactMessage::Fetch),
+            proptest::collection::vec(bytes(), 0..5).prop_map(CompactMessage::Updates),
         ]
     }
 
@@ -373,7 +412,7 @@ mod tests {
         }
 
         #[test]
-        fn hostile_bytes_are_refused_or_read(mut bytes in proptest::collection::vec(any::<u8>(), 0..80), kind in 0_u8..10) {
+        fn hostile_bytes_are_refused_or_read(mut bytes in proptest::collection::vec(any::<u8>(), 0..80), kind in 0_u8..15) {
             for (at, byte) in [MAGIC, kind, 1, b'n'].into_iter().enumerate() {
                 if let Some(place) = bytes.get_mut(at) {
                     *place = byte;

@@ -12,6 +12,9 @@ use super::shared::MembershipShared;
 use crate::actors::membership::members::Members;
 use crate::actors::protocol::{MembersChanged, RebroadcastOwn};
 
+/// The refusals that are counted but not logged, because joins and removals cause them in a healthy fleet.
+const HARMLESS_REFUSALS: [&str; 2] = ["announcement_from_stranger", "requested_update_unknown"];
+
 /// Maximum staleness of the published counters while no member changes.
 const PERIOD: Duration = Duration::from_secs(1);
 
@@ -176,6 +179,7 @@ impl Publisher {
         let refused = self.refused(swim);
         let since: Vec<String> = refused
             .iter()
+            .filter(|(reason, _)| !HARMLESS_REFUSALS.contains(reason))
             .map(|(reason, count)| (reason, count - self.logged.0.get(reason).unwrap_or(&0).min(count)))
             .filter(|(_, count)| *count > 0)
             .map(|(reason, count)| format!("{reason}: {count}"))

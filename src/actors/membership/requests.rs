@@ -91,7 +91,7 @@ impl Handler<GossipNow> for Membership {
     type Result = usize;
 
     fn handle(&mut self, _: GossipNow, ctx: &mut Context<Self>) -> usize {
-        self.input(Input::GossipNow, ctx);
+        self.input(Input::GossipBeforeLeave, ctx);
         self.swim.queued_own_broadcasts()
     }
 }

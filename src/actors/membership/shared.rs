@@ -27,6 +27,8 @@ use crate::transport::{ByteBudget, PacketQueue, Transport};
 pub(crate) struct MembershipShared {
     pub(crate) env: Env,
     pub(crate) config: SwimConfig,
+    /// Whether the transport is `tcp`.
+    pub(crate) packets_use_connections: bool,
     /// When the node started.
     pub(crate) started: Instant,
     /// The shortest heartbeat timeout of the node's rings.

@@ -90,6 +90,7 @@ fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Membe
     let network = Spy { inner: MemoryNetwork::new().endpoint(addr(1)), members: members.clone(), sent };
     let wire = WireOptions::new(config.packet.clone());
     let shared = MembershipShared {
+        packets_use_connections: false,
         env: Env::default(),
         seed_tracker: SeedTracker::new(&[], crate::config::ReadyWithoutSeeds::default()),
         rejected_peers: RejectedPeers::new(EventHub::default(), wire.clone()),

@@ -155,6 +155,7 @@ pub(super) fn start_gossip(
         may_lack_values: config.kv.is_multi(),
         confirms_absence: compact,
         keyless_tombstones: own_types,
+        announcements: config.memberlist.compact_gossip,
         ring_settings,
         api: None,
         front: front.unwrap_or_default(),
@@ -209,6 +210,7 @@ pub(super) fn start_gossip(
     let membership_shared = Arc::new(MembershipShared {
         env: env.clone(),
         config: swim,
+        packets_use_connections: config.memberlist.transport == TransportKind::Tcp,
         started: env.instant(),
         heartbeat_timeout: heartbeat_timeout(config),
         wire,

@@ -122,6 +122,17 @@ pub(super) static REJECTIONS: &[Rejection] = &[
         cause: "A member advertises an address that cannot be dialled.",
     },
     Rejection {
+        metric: "annulus_packets_refused_total",
+        reasons: &["announcement_from_stranger", "requested_update_unknown"],
+        cause: "An [announcement or request](limits.md#announced-updates) came from a node whose join had not arrived yet, or \
+            asked for an update that was removed or has expired. A few are normal.",
+    },
+    Rejection {
+        metric: "annulus_packets_refused_total",
+        reasons: &["announcement_invalid", "too_many_announcements", "too_many_requested_updates"],
+        cause: "An announcement or request is damaged, or exceeds the [limits](limits.md#announced-updates).",
+    },
+    Rejection {
         metric: "annulus_entries_refused_total",
         reasons: &["future", "undated"],
         cause: "A peer's entry has a future timestamp or none, so that peer's clock is wrong; see the log.",

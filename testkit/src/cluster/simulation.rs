@@ -46,6 +46,8 @@ pub struct LargeCluster {
     pub loss: f64,
     /// Bytes that all nodes have sent, in packets and streams, without the headers of IP, UDP and TCP.
     pub sent: u64,
+    /// The number of packets that all nodes have sent.
+    pub packets: u64,
 }
 
 struct Cores {
@@ -59,12 +61,19 @@ impl LargeCluster {
     /// Creates `count` nodes with empty stores.
     #[must_use]
     pub fn new(count: usize, seed: u64) -> Self {
+        Self::with_announcements(count, seed, true)
+    }
+
+    /// Like [`LargeCluster::new`]. Without `announcements`, the nodes send whole updates, as they do to older members.
+    #[must_use]
+    pub fn with_announcements(count: usize, seed: u64, announcements: bool) -> Self {
         let now = Now::read();
         let mut rng = SmallRng::seed_from_u64(seed);
         let codecs = Arc::new(Codecs::default());
         codecs.register_key(RING, Arc::new(RingCodec));
         codecs.register_key(UPDATES, Arc::new(LwwMap::<serde_json::Value>::codec()));
-        let meta = Trailer { compact: true, own_types: true, ..Trailer::default() }.around(&Bytes::new());
+        let meta =
+            Trailer { compact: true, own_types: true, announcements, ..Trailer::default() }.around(&Bytes::new());
         let local = |n| LocalNode { name: large_ring::id(n).into(), addr: address(n), meta: meta.clone() };
         let nonces = || StdRng::seed_from_u64(seed);
         let alone = |n| Swim::new(SwimConfig::lan(), local(n), SmallRng::seed_from_u64(seed), nonces(), now).members();
@@ -80,7 +89,8 @@ impl LargeCluster {
         };
         let nodes = (0..count).map(node).collect();
         let (under_way, timers, streams, arrivals) = Default::default();
-        let mut cluster = Self { nodes, now, rng, under_way, timers, streams, arrivals, loss: 0.0, sent: 0 };
+        let mut cluster =
+            Self { nodes, now, rng, under_way, timers, streams, arrivals, loss: 0.0, sent: 0, packets: 0 };
         (0..count).for_each(|n| cluster.handle_outputs(n));
         // Run long enough for every node to announce itself.
         cluster.run(Duration::from_secs(2));
@@ -92,9 +102,14 @@ impl LargeCluster {
     /// # Panics
     /// When it does not reach all within a minute.
     pub fn update(&mut self) -> Vec<Duration> {
+        self.update_with(self.now.unix_millis().into())
+    }
+
+    /// Like [`LargeCluster::update`], but overwrites the value with this one.
+    pub fn update_with(&mut self, value: serde_json::Value) -> Vec<Duration> {
         let begun = self.now.mono;
         let mut update = LwwMap::<serde_json::Value>::default();
-        update.insert(self.now, "at", self.now.unix_millis().into());
+        update.insert(self.now, "at", value);
         let writer = self.rng.random_range(0..self.nodes.len());
         self.write(writer, UPDATES, &Value::new(update));
         while self.arrivals.len() < self.nodes.len() {
@@ -113,7 +128,20 @@ impl LargeCluster {
         self.handle_outputs(n);
     }
 
-    fn run(&mut self, time: Duration) {
+    /// Returns the number of streams that all nodes have opened.
+    #[must_use]
+    pub fn streams(&self) -> usize {
+        self.streams.len()
+    }
+
+    /// Returns the current virtual time.
+    #[must_use]
+    pub const fn now(&self) -> Instant {
+        self.now.mono
+    }
+
+    /// Lets time pass.
+    pub fn run(&mut self, time: Duration) {
         let end = self.now.mono + time;
         loop {
             let arrival = self.under_way.front().map(|(at, ..)| *at);
@@ -183,6 +211,7 @@ impl LargeCluster {
         let Cores { swim, store, .. } = &mut self.nodes[n];
         let now = self.now;
         let from = address(n);
+        self.packets += u64::from(matches!(output, Output::SendPacket { .. }));
         match output {
             Output::SendPacket { bytes, .. } if self.rng.random_bool(self.loss) => self.sent += bytes.len() as u64,
             Output::SendPacket { to, bytes } => self.send(number(to), bytes.len(), Input::Packet { from, bytes }),

@@ -55,7 +55,8 @@ pub(super) struct Plan {
     pub(super) setup: Setup,
     pub(super) steps: Vec<Step>,
     pub(super) clients: usize,
-    /// The size of an entry in a record or a raw value. Long entries queue up in gossip, because few fit in a packet.
+    /// The size of an entry in a record or a raw value. Gossip sends the shortest whole and announces the others.
+    /// The longest exceeds a packet.
     pub(super) text_length: usize,
     scale: Scale,
     /// The number of keys in an import or in a batch of records.
@@ -75,7 +76,7 @@ impl Plan {
         }
         setup.pauses = scale == Scale::Large;
         let clients = if scale == Scale::Small { 1 } else { rng.random_range(1..=3) };
-        let text_length = *[8, 100, 300, 500].choose(&mut rng).unwrap();
+        let text_length = *[8, 1500, 300, 500].choose(&mut rng).unwrap();
         let key_counts = match scale {
             Scale::Small => 5..15,
             Scale::Large if rng.random_bool(0.15) => 1000..2500,

@@ -19,9 +19,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::audience::{Audience, Recipients};
 use super::beat_queue::BeatQueue;
 use super::key_broadcast::KeyBroadcast;
-use super::transmit_queue::{Broadcast, Oversized, TransmitQueue};
+use super::transmit_queue::offers::Announcing;
+use super::transmit_queue::{Broadcast, Oversized, Transmission, TransmitQueue};
 use crate::swim::members::member::Member;
 use crate::swim::members::table::MemberTable;
 use crate::swim::stats::QueuedUpdates;
@@ -92,17 +94,6 @@ impl Broadcast for MemberBroadcast {
     }
 }
 
-/// The kinds of live peers in the cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Audience {
-    /// Whether any live peer supports the compact encoding.
-    pub(crate) compact: bool,
-    /// Whether any live peer does not support the compact encoding.
-    pub(crate) others: bool,
-    /// Whether any live peer supports Annulus-only value types.
-    pub(crate) own_types: bool,
-}
-
 /// The oversized broadcasts that a round streams. Each variant includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Streamed {
@@ -127,8 +118,8 @@ pub(crate) struct StreamRound<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct SharedParts {
     /// For the members that support Annulus-only value types.
-    pub(crate) for_annulus: Vec<Bytes>,
-    pub(crate) for_others: Vec<Bytes>,
+    pub(crate) for_annulus: Vec<Transmission>,
+    pub(crate) for_others: Vec<Transmission>,
 }
 
 /// The queues of local and relayed user broadcasts.
@@ -150,6 +141,19 @@ impl UserQueues {
     /// Returns the total size of the queued broadcasts in bytes, including their overhead in a compound message.
     fn size(&self) -> usize {
         self.local.waiting + self.relayed.waiting + COMPOUND_PART * self.len()
+    }
+
+    /// Sets how the queues announce to these recipients. A local update goes whole to the `fanout` members of its
+    /// first round.
+    fn announce_to(&mut self, recipients: Recipients, fanout: usize) {
+        let announcing = |whole_transmits: usize| {
+            (recipients.accepting > 0).then(|| Announcing {
+                whole_transmits: u32::try_from(whole_transmits).unwrap_or(u32::MAX),
+                is_unanimous: recipients.all_accept(),
+            })
+        };
+        self.local.set_announcing(announcing(fanout.min(recipients.all).max(1)));
+        self.relayed.set_announcing(announcing(0));
     }
 }
 
@@ -249,7 +253,7 @@ impl Broadcasts {
 
     /// Clears the queues that have no recipients left.
     pub(crate) fn clear_without_recipients(&mut self, audience: Audience) {
-        if !audience.own_types && self.to_annulus.len() > 0 {
+        if !audience.has_own_types() && self.to_annulus.len() > 0 {
             self.to_annulus = UserQueues::streaming_above(MAX_IN_PACKET);
         }
         if !audience.others && self.full_beats.len() > 0 {
@@ -257,13 +261,34 @@ impl Broadcasts {
         }
     }
 
+    /// Sets which members are sent announcements, also for the broadcasts that are already queued.
+    pub(crate) fn announce_to(&mut self, audience: Audience, fanout: usize) {
+        self.to_all.announce_to(audience.of_all, fanout);
+        self.to_annulus.announce_to(audience.of_own_types, fanout);
+    }
+
+    /// Returns an update that this node has recently announced.
+    pub(crate) fn offered(&mut self, update: u64) -> Option<Bytes> {
+        // The message is the update after a type byte.
+        self.updates(true).find_map(|queue| Some(queue.offered(update)?.slice(1..)))
+    }
+
+    /// Drops the updates that have been kept for requests since the previous call. Returns whether any update remains.
+    pub(crate) fn expire_kept(&mut self) -> bool {
+        let mut has_updates = false;
+        for queue in self.updates(true) {
+            has_updates |= queue.expire_kept();
+        }
+        has_updates
+    }
+
     pub(crate) fn push_member(&mut self, name: NodeName, message: Bytes) {
         self.members.push(MemberBroadcast { name, message });
     }
 
     /// Queues a user broadcast for `audience`. Returns the number of broadcasts evicted from a full queue. Broadcasts
-    /// must be queued in the order of their changes.
-    pub(crate) fn push_user(&mut self, broadcast: UserBroadcast, audience: Audience) -> usize {
+    /// must be queued in the order of their changes. `update` is the id with which it may be announced.
+    pub(crate) fn push_user(&mut self, broadcast: UserBroadcast, update: Option<u64>, audience: Audience) -> usize {
         let UserBroadcast { key, content, version, local, annulus_only, payload, beats, retires, removes } = broadcast;
         if let Some(removed) = removes {
             self.withdraw(&key, &content, &removed);
@@ -278,7 +303,7 @@ impl Broadcasts {
             beats.into_iter().for_each(|beat| self.beats.push(beat));
         }
         // Skip the full encoding if no current member needs it. Later members get the value with the full state.
-        let no_recipients = if annulus_only { !audience.own_types } else { is_compact && !audience.others };
+        let no_recipients = if annulus_only { !audience.has_own_types() } else { is_compact && !audience.others };
         if payload.is_empty() || no_recipients {
             return 0;
         }
@@ -289,7 +314,8 @@ impl Broadcasts {
             false if is_beat && !annulus_only => &mut self.full_beats,
             false => &mut updates.relayed,
         };
-        queue.push(KeyBroadcast::new(&key, &content, version, payload));
+        queue.push(KeyBroadcast::new(&key, &content, version, payload, update));
+        while queue.memory > MAX_USER_QUEUE_BYTES && queue.drop_oldest_kept() {}
         let mut dropped = 0;
         while queue.memory > MAX_USER_QUEUE_BYTES && queue.len() > 1 {
             queue.drop_largest();
@@ -311,7 +337,7 @@ impl Broadcasts {
             &mut self.to_annulus.relayed,
             &mut self.full_beats,
         ];
-        for queue in queues.into_iter().filter(|queue| queue.len() > 0) {
+        for queue in queues.into_iter().filter(|queue| queue.memory > 0) {
             match removed {
                 Removed::Key => queue.drop_carriers(&(key.clone(), None), |(other, _)| other == key),
                 Removed::Entries(removal) => {
@@ -327,13 +353,13 @@ impl Broadcasts {
     /// Queues a broadcast as if no member supported the compact encoding.
     #[cfg(test)]
     pub(crate) fn push_user_without_compact(&mut self, broadcast: UserBroadcast) -> usize {
-        self.push_user(broadcast, Audience { others: true, ..Audience::default() })
+        self.push_user(broadcast, None, Audience { others: true, ..Audience::default() })
     }
 
     /// Returns queued broadcasts that fill up to `budget` bytes of a compound message. `limit` and `user_limit` are the
     /// transmit limits of membership messages and user broadcasts. `own_types` is whether the recipient supports
     /// Annulus-only value types.
-    pub(crate) fn fetch(&mut self, budget: usize, [limit, user_limit]: [u32; 2], own_types: bool) -> Vec<Bytes> {
+    pub(crate) fn fetch(&mut self, budget: usize, [limit, user_limit]: [u32; 2], own_types: bool) -> Vec<Transmission> {
         let user_queued = self.to_all.size() + if own_types { self.to_annulus.size() } else { 0 };
         if user_queued == 0 || self.members.len() == 0 {
             let mut parts = self.members.fetch(budget, COMPOUND_PART, limit);
@@ -356,12 +382,12 @@ impl Broadcasts {
     }
 
     /// Fills `budget` bytes with heartbeats in the full encoding.
-    pub(crate) fn fetch_full_beats(&mut self, budget: usize, limit: u32) -> Vec<Bytes> {
+    pub(crate) fn fetch_full_beats(&mut self, budget: usize, limit: u32) -> Vec<Transmission> {
         self.full_beats.fetch(budget, COMPOUND_PART, limit)
     }
 
     /// Fills `budget` bytes with user broadcasts.
-    pub(crate) fn fetch_user(&mut self, budget: usize, limit: u32, own_types: bool) -> Vec<Bytes> {
+    pub(crate) fn fetch_user(&mut self, budget: usize, limit: u32, own_types: bool) -> Vec<Transmission> {
         let mut parts = Vec::new();
         for queue in self.updates(own_types) {
             parts.extend(queue.fetch(budget.saturating_sub(size(&parts)), COMPOUND_PART, limit));
@@ -433,7 +459,7 @@ impl Broadcasts {
     }
 }
 
-/// Returns the size of these parts in a compound, in bytes.
-fn size(parts: &[Bytes]) -> usize {
-    parts.iter().map(|part| part.len() + COMPOUND_PART).sum()
+/// Returns the space that these parts take up in a compound, in bytes.
+pub(super) fn size(parts: &[Transmission]) -> usize {
+    parts.iter().map(|part| part.cost + COMPOUND_PART).sum()
 }

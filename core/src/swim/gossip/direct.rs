@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::broadcasts::MAX_IN_PACKET;
 use crate::swim::shared::Shared;
 use crate::swim::zones::Traffic;
+use crate::wire::encode_message;
 use crate::wire::message::{MemberState, Message, NodeName};
-use crate::wire::{COMPOUND_HEADER, COMPOUND_PART, encode_message};
 
 /// Sends a message to a random alive member that supports the compact encoding.
 pub(in crate::swim) fn send_compact(bytes: Bytes, shared: &mut Shared) {
@@ -26,23 +26,18 @@ pub(in crate::swim) fn send_user(to: &NodeName, messages: Vec<Bytes>, shared: &m
     let crc = member.supports_checksums();
     let Some(to) = member.socket_addr() else { return };
 
-    let budget = shared.message_budget();
     let mut parts = Vec::new();
-    let mut size = COMPOUND_HEADER;
     for bytes in messages {
-        // The encoding adds a type byte.
-        if bytes.len() >= budget.min(MAX_IN_PACKET) {
-            shared.stream_user(to, bytes);
-            continue;
+        match fits_packet(bytes.len(), shared) {
+            true => parts.push(encode_message(&Message::User(bytes))),
+            false => shared.stream_user(to, bytes),
         }
-        let message = encode_message(&Message::User(bytes));
-        if size + COMPOUND_PART + message.len() > budget {
-            shared.send_parts(to, &parts, crc);
-            parts.clear();
-            size = COMPOUND_HEADER;
-        }
-        size += COMPOUND_PART + message.len();
-        parts.push(message);
     }
     shared.send_parts(to, &parts, crc);
+}
+
+/// Returns whether a user message of this length goes to another Annulus node in a packet.
+pub(in crate::swim) fn fits_packet(len: usize, shared: &Shared) -> bool {
+    // The encoding adds a type byte.
+    len < shared.message_budget().min(MAX_IN_PACKET)
 }

@@ -6,12 +6,17 @@
 //! Source: memberlist v0.6.0, queue.go, `GetBroadcasts` and `queueBroadcast`, where one broadcast replaces another by
 //! its name alone.
 
+pub(in crate::swim) mod offers;
+
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+
+use self::offers::Offers;
+use crate::wire::compact::ANNOUNCEMENT_LEN;
 
 /// Approximate memory used by the name of one part of a broadcast, in bytes.
 pub(super) const NAME_COST: usize = 64;
@@ -28,6 +33,10 @@ pub(crate) trait Broadcast {
     fn version(&self) -> u64;
     /// Returns the encoded message.
     fn message(&self) -> &Bytes;
+    /// Returns the id with which the message is announced, or `None` if it is always sent whole.
+    fn update_id(&self) -> Option<u64> {
+        None
+    }
     /// Returns `true` if the message must be [rebuilt](Self::rebuild) before it is sent again.
     fn is_outdated(&self) -> bool {
         false
@@ -46,13 +55,24 @@ pub(crate) trait Broadcast {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     transmits: u32,
+    /// The bytes that a transmission takes up in a packet: the length of the message, or that of its announcement.
+    cost: Reverse<usize>,
     len: Reverse<usize>,
     id: Reverse<u64>,
 }
 
 impl Rank {
-    const fn new(transmits: u32, len: usize, id: u64) -> Self {
-        Self { transmits, len: Reverse(len), id: Reverse(id) }
+    const fn new(transmits: u32, cost: usize, len: usize, id: u64) -> Self {
+        Self { transmits, cost: Reverse(cost), len: Reverse(len), id: Reverse(id) }
+    }
+
+    /// Returns the first possible rank with this many transmissions and a cost of up to `room` bytes.
+    const fn first(transmits: u32, room: usize) -> Self {
+        Self::new(transmits, room, usize::MAX, u64::MAX)
+    }
+
+    const fn cost(self) -> usize {
+        self.cost.0
     }
 
     const fn len(self) -> usize {
@@ -74,12 +94,33 @@ struct Slot<T> {
     latest: usize,
     /// The members to which the broadcast was streamed.
     streamed_to: Vec<SocketAddr>,
+    /// Whether the broadcast is no longer transmitted, and only kept for requests.
+    is_finished: bool,
 }
 
-/// A broadcast that is too long for a packet, and the members to stream it to.
+/// A broadcast that was selected to be sent.
+#[derive(Clone, Debug)]
+pub(crate) struct Transmission {
+    pub(crate) message: Bytes,
+    /// The bytes that are reserved for it in the packet.
+    pub(crate) cost: usize,
+    /// The id that members get in place of the message, if they accept announcements.
+    pub(crate) update: Option<u64>,
+    /// The members to which the broadcast was streamed before.
+    pub(crate) streamed_to: Vec<SocketAddr>,
+}
+
+impl Transmission {
+    /// Returns the length of the update, which follows the message's type byte.
+    pub(crate) fn update_len(&self) -> u32 {
+        u32::try_from(self.message.len().saturating_sub(1)).unwrap_or(u32::MAX)
+    }
+}
+
+/// A broadcast that is too long for a packet, and the members to send it to.
 #[derive(Debug)]
 pub(crate) struct Oversized {
-    pub(crate) message: Bytes,
+    pub(crate) transmission: Transmission,
     pub(crate) to: Vec<SocketAddr>,
 }
 
@@ -89,6 +130,7 @@ pub(crate) struct Oversized {
 /// cost of a push proportional to its own parts, regardless of the number and size of the queued broadcasts.
 #[derive(Debug)]
 pub(crate) struct TransmitQueue<T: Broadcast> {
+    /// The broadcasts that are still to be transmitted.
     order: BTreeSet<Rank>,
     /// The queued broadcasts, keyed by ID.
     slots: BTreeMap<u64, Slot<T>>,
@@ -96,12 +138,13 @@ pub(crate) struct TransmitQueue<T: Broadcast> {
     newest: BTreeMap<T::Part, u64>,
     /// The superseded parts of the queued broadcasts, each with the ID of its broadcast.
     superseded: BTreeSet<(T::Part, u64)>,
+    offers: Offers,
     next_id: u64,
-    /// The length of the longest message since the queue was last empty.
+    /// The highest cost of a transmission since the queue was last empty.
     longest: usize,
     /// Longer messages are streamed, however large a packet may be.
     max_in_packet: usize,
-    /// Sum of the lengths of all messages, in bytes.
+    /// Sum of the lengths of the messages that are still to be transmitted, in bytes.
     pub(crate) waiting: usize,
     /// Approximate memory use, in bytes.
     pub(crate) memory: usize,
@@ -119,6 +162,7 @@ impl<T: Broadcast> TransmitQueue<T> {
             slots: BTreeMap::new(),
             newest: BTreeMap::new(),
             superseded: BTreeSet::new(),
+            offers: Offers::default(),
             next_id: 0,
             longest: 0,
             waiting: 0,
@@ -127,7 +171,7 @@ impl<T: Broadcast> TransmitQueue<T> {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.slots.len()
+        self.order.len()
     }
 
     /// Returns whether a queued broadcast covers `part`.
@@ -164,12 +208,20 @@ impl<T: Broadcast> TransmitQueue<T> {
                 self.superseded.insert((part.clone(), id));
             }
         }
-        let rank = Rank::new(0, item.message().len(), id);
-        self.longest = self.longest.max(rank.len());
+        let rank = self.offers.rank(0, &item, id);
+        self.longest = self.longest.max(rank.cost());
         self.waiting += item.message().len();
         self.memory += item.memory();
         self.order.insert(rank);
-        self.slots.insert(id, Slot { rank, item, latest, streamed_to: Vec::new() });
+        self.slots.insert(id, Slot { rank, item, latest, streamed_to: Vec::new(), is_finished: false });
+    }
+
+    /// Puts a broadcast that was taken out of the send order back into it.
+    fn enqueue(&mut self, id: u64, transmits: u32) {
+        let Some(slot) = self.slots.get_mut(&id) else { return };
+        slot.rank = self.offers.rank(transmits, &slot.item, id);
+        self.longest = self.longest.max(slot.rank.cost());
+        self.order.insert(slot.rank);
     }
 
     /// Marks `part` as superseded by `item` in the queued broadcast that holds it. Returns `false` and changes nothing
@@ -184,8 +236,9 @@ impl<T: Broadcast> TransmitQueue<T> {
         let superfluous = older.latest == 0;
         self.newest.remove(part);
         if superfluous {
-            self.drop(id);
-        } else {
+            self.finish(id);
+        }
+        if self.slots.contains_key(&id) {
             self.superseded.insert((part.clone(), id));
         }
         true
@@ -226,7 +279,7 @@ impl<T: Broadcast> TransmitQueue<T> {
     /// oldest.
     pub(crate) fn drop_last(&mut self) {
         if let Some(last) = self.order.last().copied() {
-            self.drop(last.id());
+            self.finish(last.id());
         }
     }
 
@@ -239,15 +292,13 @@ impl<T: Broadcast> TransmitQueue<T> {
 
     /// Drops the largest broadcast. Ties go to the most transmitted one.
     pub(crate) fn drop_largest(&mut self) {
-        // A tier holds the broadcasts with the same transmit count, largest first.
+        // A tier holds the broadcasts with the same transmit count: the whole ones, then the announced ones. Both are
+        // ordered largest first.
         let mut largest: Option<Rank> = None;
         let mut tier = Some(0);
         while let Some(at) = tier {
-            if let Some(rank) = self.next_in_tier(at, usize::MAX)
-                && largest.is_none_or(|largest| rank.len() >= largest.len())
-            {
-                largest = Some(rank);
-            }
+            let candidates = [self.next_in_tier(at, usize::MAX), self.next_in_tier(at, ANNOUNCEMENT_LEN)];
+            largest = largest.into_iter().chain(candidates.into_iter().flatten()).max_by_key(|rank| rank.len());
             tier = self.next_tier(at);
         }
         if let Some(largest) = largest {
@@ -255,26 +306,32 @@ impl<T: Broadcast> TransmitQueue<T> {
         }
     }
 
-    /// Returns messages that together fit into `budget` bytes, and counts a transmission for each. Each message takes
-    /// up its length plus `overhead`.
-    pub(crate) fn fetch(&mut self, budget: usize, overhead: usize, limit: u32) -> Vec<Bytes> {
+    /// Returns transmissions that together fit into `budget` bytes, and counts them. Each takes up its cost plus
+    /// `overhead`.
+    pub(crate) fn fetch(&mut self, budget: usize, overhead: usize, limit: u32) -> Vec<Transmission> {
         self.fetch_for(1, budget, overhead, limit)
     }
 
     /// Like [`Self::fetch`], for a packet that goes to several recipients. Counts a transmission for each recipient.
-    pub(crate) fn fetch_for(&mut self, recipients: usize, budget: usize, overhead: usize, limit: u32) -> Vec<Bytes> {
+    pub(crate) fn fetch_for(
+        &mut self,
+        recipients: usize,
+        budget: usize,
+        overhead: usize,
+        limit: u32,
+    ) -> Vec<Transmission> {
         let mut left = budget;
         let mut taken = Vec::new();
         let mut tier = 0;
         while let Some(room) = left.checked_sub(overhead) {
             let fits = room.min(self.max_in_packet);
-            match self.order.range(Rank::new(tier, fits, u64::MAX)..).next().copied() {
+            match self.order.range(Rank::first(tier, fits)..).next().copied() {
                 // Nothing fits in the earlier tiers.
-                Some(rank) if rank.len() > fits => tier = rank.transmits,
+                Some(rank) if rank.cost() > fits => tier = rank.transmits,
                 Some(rank) if self.is_outdated(rank) => self.rebuild(rank),
                 Some(rank) => {
                     self.order.remove(&rank);
-                    left = room - rank.len();
+                    left = room - rank.cost();
                     taken.push(rank);
                 }
                 None => break,
@@ -299,15 +356,18 @@ impl<T: Broadcast> TransmitQueue<T> {
             return messages;
         }
         for rank in self.take_longer_than(size, count) {
-            let Some(slot) = self.slots.get_mut(&rank.id()) else { continue };
+            let Some(slot) = self.slots.get(&rank.id()) else { continue };
             let new = targets.clone().filter(|target| !slot.streamed_to.contains(target));
             let to: Vec<_> = new.take(limit.saturating_sub(rank.transmits) as usize).collect();
-            slot.streamed_to.extend(&to);
+            let recipients = [&slot.streamed_to[..], &to].concat();
 
-            let limit = if is_everyone(&slot.streamed_to) { 0 } else { limit };
+            let limit = if is_everyone(&recipients) { 0 } else { limit };
             // A round without a new recipient counts too, because zone-aware routing never picks some members.
-            let message = self.requeue_sent(rank, to.len().max(1), limit).filter(|_| !to.is_empty());
-            messages.extend(message.map(|message| Oversized { message, to }));
+            let transmission = self.requeue_sent(rank, to.len().max(1), limit).filter(|_| !to.is_empty());
+            messages.extend(transmission.map(|transmission| Oversized { transmission, to }));
+            if let Some(slot) = self.slots.get_mut(&rank.id()) {
+                slot.streamed_to = recipients;
+            }
         }
         messages
     }
@@ -316,7 +376,7 @@ impl<T: Broadcast> TransmitQueue<T> {
         let mut taken = Vec::new();
         let mut tier = 0;
         while taken.len() < count {
-            match self.next_in_tier(tier, usize::MAX).filter(|rank| rank.len() > size) {
+            match self.next_in_tier(tier, usize::MAX).filter(|rank| rank.cost() > size) {
                 Some(rank) if self.is_outdated(rank) => self.rebuild(rank),
                 Some(rank) => {
                     self.order.remove(&rank);
@@ -341,43 +401,49 @@ impl<T: Broadcast> TransmitQueue<T> {
         self.order.remove(&rank);
         self.waiting -= slot.item.message().len();
         self.memory -= slot.item.memory();
+        self.offers.forget(&slot.item, rank.id());
 
         let has_content = slot.item.rebuild();
-        slot.rank = Rank::new(rank.transmits, slot.item.message().len(), rank.id());
-        self.longest = self.longest.max(slot.rank.len());
-        self.order.insert(slot.rank);
         self.waiting += slot.item.message().len();
         self.memory += slot.item.memory();
+        self.enqueue(rank.id(), rank.transmits);
         if !has_content {
             self.drop(rank.id());
         }
     }
 
-    /// Returns the largest message of up to `room` bytes among those sent `tier` times.
+    /// Returns the largest broadcast that costs up to `room` bytes among those sent `tier` times.
     fn next_in_tier(&self, tier: u32, room: usize) -> Option<Rank> {
-        let from = Rank::new(tier, room, u64::MAX);
-        let to = Rank::new(tier, 0, 0);
+        let from = Rank::first(tier, room);
+        let to = Rank::new(tier, 0, 0, 0);
         self.order.range(from..=to).next().copied()
     }
 
     fn next_tier(&self, tier: u32) -> Option<u32> {
-        let from = Rank::new(tier.checked_add(1)?, usize::MAX, u64::MAX);
+        let from = Rank::first(tier.checked_add(1)?, usize::MAX);
         self.order.range(from..).next().map(|rank| rank.transmits)
     }
 
-    /// Counts transmissions of a selected broadcast, requeues it if it is still below `limit`, and returns its message.
-    /// This runs after the selection, so that no message is selected twice.
-    fn requeue_sent(&mut self, rank: Rank, times: usize, limit: u32) -> Option<Bytes> {
-        let slot = self.slots.get_mut(&rank.id())?;
-        let message = slot.item.message().clone();
+    /// Counts transmissions of a selected broadcast, and requeues it if it is still below `limit`. This runs after the
+    /// selection, so that no message is selected twice.
+    fn requeue_sent(&mut self, rank: Rank, times: usize, limit: u32) -> Option<Transmission> {
+        let slot = self.slots.get(&rank.id())?;
+        let transmission = Transmission {
+            message: slot.item.message().clone(),
+            cost: rank.cost(),
+            update: self.offers.id_after(rank.transmits, &slot.item),
+            streamed_to: slot.streamed_to.clone(),
+        };
+        if let Some(update) = transmission.update {
+            self.offers.record(update, rank.id());
+        }
         let transmits = rank.transmits.saturating_add(u32::try_from(times).unwrap_or(u32::MAX));
         if transmits < limit {
-            slot.rank = Rank { transmits, ..rank };
-            self.order.insert(slot.rank);
+            self.enqueue(rank.id(), transmits);
         } else {
-            self.drop(rank.id());
+            self.finish(rank.id());
         }
-        Some(message)
+        Some(transmission)
     }
 
     fn drop(&mut self, id: u64) {
@@ -385,9 +451,12 @@ impl<T: Broadcast> TransmitQueue<T> {
         if self.slots.is_empty() {
             self.longest = 0;
         }
-        self.order.remove(&slot.rank);
-        self.waiting -= slot.item.message().len();
+        if !slot.is_finished {
+            self.order.remove(&slot.rank);
+            self.waiting -= slot.item.message().len();
+        }
         self.memory -= slot.item.memory();
+        self.offers.forget(&slot.item, id);
         for part in slot.item.parts() {
             if self.newest.get(part) == Some(&id) {
                 self.newest.remove(part);

@@ -9,15 +9,14 @@
 
 use std::time::Instant;
 
-use super::{RoundScope, begin_round, gossip_now, peers_in_direct_reach, round, send_parts};
-use crate::swim::members::place::Place;
+use super::{RoundScope, begin_round, gossip_now, peers_in_direct_reach, round, send_parts, wide_fanout};
 use crate::swim::shared::Shared;
 use crate::wire::COMPOUND_HEADER;
 
 /// The least number of queued local updates that counts as a burst.
 const MIN_BURST: usize = 4;
 
-/// How often a peer in direct reach gets each update of a burst.
+/// How often a peer in direct reach gets each update of a burst, or its announcement.
 const COPIES_IN_BURST: usize = 2;
 
 /// Sends the local updates that this many `writes` have queued.
@@ -50,15 +49,12 @@ pub(in crate::swim) fn gossip_writes(now: Instant, writes: usize, shared: &mut S
 }
 
 fn shared_round(now: Instant, limit: u32, shared: &mut Shared) {
-    // Two wide rounds reach more members than many narrow ones, whose random targets overlap. With zone-aware routing,
-    // they would cross zones less often.
-    let wide = if Place::of(&shared.local.meta).is_some() { 0 } else { limit as usize / 2 };
-    let targets = begin_round(now, RoundScope::Updates, wide.max(shared.config.gossip_nodes), shared);
+    let targets = begin_round(now, RoundScope::Updates, wide_fanout(limit, shared), shared);
     let room = shared.message_budget().saturating_sub(COMPOUND_HEADER);
     let parts = shared.broadcasts.fetch_shared(room, limit, &targets);
     let mut last = None;
     for target in targets {
-        let parts = if target.reads_own_types() { &parts.for_annulus } else { &parts.for_others };
-        send_parts(&target, parts, &mut last, shared);
+        let broadcasts = if target.reads_own_types() { &parts.for_annulus } else { &parts.for_others };
+        send_parts(&target, &shared.parts_for(&target, broadcasts), &mut last, shared);
     }
 }

@@ -36,6 +36,7 @@ impl Leave {
         if begins {
             *self = Self::Waiting;
             shared.is_leaving = true;
+            shared.begin_shutdown();
         }
         begins
     }

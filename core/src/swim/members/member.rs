@@ -6,7 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::place::Place;
-use super::trailer::{COMPACT, OBSERVER, OWN_TYPES, application, has_entry};
+use super::trailer::{ANNOUNCEMENTS, COMPACT, OBSERVER, OWN_TYPES, application, has_entry};
 use crate::wire::message::{Alive, MemberState, NodeName, PushNode, Vsn, WireIp};
 
 /// A member of the cluster as this node sees it.
@@ -70,6 +70,11 @@ impl Member {
     #[must_use]
     pub fn place(&self) -> Option<Place<'_>> {
         Place::of(&self.announced)
+    }
+
+    /// Returns whether the member accepts announcements in place of updates.
+    pub(crate) fn accepts_announcements(&self) -> bool {
+        has_entry(&self.announced, &[ANNOUNCEMENTS])
     }
 
     /// Returns whether `alive` is no newer than this entry. Incarnations are compared only if the address is unchanged,

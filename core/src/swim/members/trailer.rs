@@ -67,6 +67,9 @@ const CONFIRMS_ABSENCE: u8 = 13;
 /// The entry type for [`Trailer::keyless_tombstones`]. It has no value.
 const KEYLESS_TOMBSTONES: u8 = 14;
 
+/// The entry type for [`Trailer::announcements`]. It has no value.
+pub(super) const ANNOUNCEMENTS: u8 = 15;
+
 /// A node's report of the stores that it writes to.
 ///
 /// A node that sends this report also runs a version whose flip never brings back removed data.
@@ -119,6 +122,8 @@ pub struct Trailer {
     pub confirms_absence: bool,
     /// Whether the node stores the tombstones of entries whose key it does not have.
     pub keyless_tombstones: bool,
+    /// Whether the node accepts announcements in place of updates, and responds to requests for those that it announces.
+    pub announcements: bool,
     /// The prefix that dskit members read, from [`Place::encode`]. Empty without zone-aware routing.
     pub front: Bytes,
     /// The encoded settings that decide owners in the node's rings. `None` for earlier versions.
@@ -139,6 +144,7 @@ impl Trailer {
                 MAY_LACK_VALUES => trailer.may_lack_values = true,
                 CONFIRMS_ABSENCE => trailer.confirms_absence = true,
                 KEYLESS_TOMBSTONES => trailer.keyless_tombstones = true,
+                ANNOUNCEMENTS => trailer.announcements = true,
                 OWN_TYPES => trailer.own_types = true,
                 OBSERVER => {
                     trailer.observer = true;
@@ -168,7 +174,7 @@ impl Trailer {
         let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8), MIGRATION_RULES];
         let removals = self.removals.map(RemovalWindow::encode).unwrap_or_default();
         let durable = self.durable.map(Durable::encode).unwrap_or_default();
-        let all: [(u8, &[u8], bool); 13] = [
+        let all: [(u8, &[u8], bool); 14] = [
             (PREFIX_LEN, &front_len, has_front),
             (OWN_TYPES, &[], self.own_types && !self.observer),
             (OBSERVER, &[], self.observer),
@@ -182,6 +188,7 @@ impl Trailer {
             (MAY_LACK_VALUES, &[], self.may_lack_values),
             (CONFIRMS_ABSENCE, &[], self.confirms_absence),
             (KEYLESS_TOMBSTONES, &[], self.keyless_tombstones),
+            (ANNOUNCEMENTS, &[], self.announcements),
         ];
         let mut entries = Vec::new();
         for (number, value, is_said) in all {

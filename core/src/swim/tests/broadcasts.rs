@@ -8,8 +8,10 @@ use bytes::Bytes;
 
 use super::fixture;
 use crate::clock::Now;
-use crate::swim::gossip::broadcasts::{Audience, Broadcasts, StreamRound, Streamed};
+use crate::swim::gossip::audience::{Audience, Recipients};
+use crate::swim::gossip::broadcasts::{Broadcasts, StreamRound, Streamed};
 use crate::swim::gossip::gossip;
+use crate::swim::gossip::transmit_queue::Transmission;
 use crate::swim::gossip::writes::gossip_writes;
 use crate::swim::{MAX_USER_QUEUE, UserBroadcast, push_pull_interval, retransmit_limit};
 use crate::wire::COMPOUND_PART;
@@ -17,7 +19,9 @@ use crate::wire::compact::Beat;
 use crate::wire::message::{Removal, Removed};
 
 /// An audience of non-Annulus members only.
-const ALL: Audience = Audience { compact: false, others: true, own_types: false };
+fn others() -> Audience {
+    Audience { others: true, ..Audience::default() }
+}
 
 pub(super) fn user(key: &str, content: &[&str], version: u64, len: usize) -> UserBroadcast {
     let content = content.iter().map(|part| (*part).to_owned()).collect();
@@ -35,8 +39,8 @@ pub(super) fn user(key: &str, content: &[&str], version: u64, len: usize) -> Use
     }
 }
 
-fn lens(messages: Vec<Bytes>) -> Vec<usize> {
-    messages.iter().map(Bytes::len).collect()
+fn lens(transmissions: Vec<Transmission>) -> Vec<usize> {
+    transmissions.iter().map(|transmission| transmission.message.len()).collect()
 }
 
 fn member(broadcasts: &mut Broadcasts, i: usize, len: usize) {
@@ -66,7 +70,7 @@ fn member_broadcast_replaces_an_older_one_for_the_same_member() {
     member(&mut broadcasts, 2, 10);
     member(&mut broadcasts, 1, 20);
     assert_eq!(broadcasts.len(), 2);
-    assert_eq!(broadcasts.fetch(1000, [3; 2], false).iter().map(Bytes::len).collect::<Vec<_>>(), [20, 10]);
+    assert_eq!(lens(broadcasts.fetch(1000, [3; 2], false)), [20, 10]);
 }
 
 #[test]
@@ -90,7 +94,7 @@ fn a_user_broadcast_replaces_those_that_it_makes_superfluous() {
 
 /// Takes ten bytes from a payload.
 #[derive(Debug)]
-struct Shortens;
+pub(super) struct Shortens;
 
 impl Removal for Shortens {
     fn take_from(&self, payload: Bytes, others: &[Arc<dyn Removal>]) -> Option<Bytes> {
@@ -137,8 +141,8 @@ fn each_broadcast_is_sent_as_often_as_the_limit_says() {
     }
     let mut times = BTreeMap::new();
     for _ in 0..100 {
-        for message in broadcasts.fetch(250, [4; 2], false) {
-            *times.entry(message.len()).or_insert(0) += 1;
+        for len in lens(broadcasts.fetch(250, [4; 2], false)) {
+            *times.entry(len).or_insert(0) += 1;
         }
     }
     assert_eq!(times, (100..105).map(|len| (len, 4)).collect());
@@ -168,7 +172,7 @@ fn neither_members_nor_the_application_starve_while_both_wait() {
                 member(&mut broadcasts, i, 90);
                 broadcasts.push_user_without_compact(user(&format!("k{i}"), &["a"], round, user_len));
             }
-            let parts = broadcasts.fetch(budget, [4; 2], false);
+            let parts: Vec<_> = broadcasts.fetch(budget, [4; 2], false).into_iter().map(|part| part.message).collect();
             assert!(parts.iter().map(|part| part.len() + COMPOUND_PART).sum::<usize>() <= budget);
             for part in parts {
                 if part[0] == b'm' { members += part.len() } else { users += part.len() }
@@ -185,7 +189,7 @@ fn local_broadcasts_are_sent_before_relayed_ones() {
     let mut broadcasts = Broadcasts::new();
     broadcasts.push_user_without_compact(UserBroadcast { local: false, ..user("relayed", &["a"], 1, 300) });
     broadcasts.push_user_without_compact(user("own", &["a"], 1, 200));
-    assert_eq!(broadcasts.fetch(400, [4; 2], false)[0].len(), 201, "the payload and its type byte");
+    assert_eq!(lens(broadcasts.fetch(400, [4; 2], false))[0], 201, "the payload and its type byte");
 }
 
 /// Returns the lengths of the broadcasts above 500 bytes that a round streams to one of four peers, with a limit of two
@@ -200,7 +204,7 @@ fn streamed(broadcasts: &mut Broadcasts, to: &str, own_types: bool) -> Vec<usize
         members: &shared.members,
         local: &shared.local.name,
     };
-    broadcasts.fetch_oversized(&round).iter().map(|oversized| oversized.message.len()).collect()
+    broadcasts.fetch_oversized(&round).iter().map(|oversized| oversized.transmission.message.len()).collect()
 }
 
 #[test]
@@ -231,16 +235,16 @@ fn full_queue_drops_the_most_transmitted_broadcast() {
 
 #[test]
 fn annulus_only_broadcasts_go_only_to_annulus_peers() {
-    let own_types = Audience { own_types: true, ..ALL };
-    let others = ALL;
+    let own_types = Audience { of_own_types: Recipients { all: 1, accepting: 0 }, ..others() };
+    let others = others();
     let mut broadcasts = Broadcasts::new();
     let own_type = |version, len| UserBroadcast { annulus_only: true, ..user("k", &["a"], version, len) };
-    broadcasts.push_user(own_type(1, 9), others);
+    broadcasts.push_user(own_type(1, 9), None, others);
     assert_eq!(broadcasts.len(), 0, "not queued without an eligible recipient");
 
-    broadcasts.push_user(own_type(2, 9), own_types);
-    broadcasts.push_user(own_type(3, 900), Audience { own_types: true, compact: true, others: false });
-    broadcasts.push_user(UserBroadcast { key: "ring".into(), ..user("", &["b"], 1, 5) }, own_types);
+    broadcasts.push_user(own_type(2, 9), None, own_types);
+    broadcasts.push_user(own_type(3, 900), None, Audience { compact: true, others: false, ..own_types });
+    broadcasts.push_user(UserBroadcast { key: "ring".into(), ..user("", &["b"], 1, 5) }, None, own_types);
     assert_eq!((broadcasts.len(), broadcasts.own_len()), (2, 2), "a newer one replaces an older one");
     assert_eq!(lens(broadcasts.fetch(2000, [9; 2], false)), [6]);
     assert!(streamed(&mut broadcasts, "n2", false).is_empty());
@@ -263,7 +267,7 @@ fn full_heartbeats_are_relayed_as_often_as_in_memberlist_even_when_oversized() {
         let mut shared = fixture::shared(now, 20);
         shared.broadcasts = Broadcasts::new();
         fixture::outputs(&mut shared);
-        shared.broadcast_user(heartbeat(false, len));
+        shared.broadcast_user(now.mono, heartbeat(false, len));
         (0..10).for_each(|_| gossip(now.mono, &mut shared));
         assert_eq!((fixture::outputs(&mut shared).len(), shared.effects.stats.broadcasts_streamed), (8, streamed));
     }
@@ -277,7 +281,7 @@ fn immediate_gossip_sends_a_local_heartbeat_to_one_member_and_other_updates_to_t
         let now = Now::read();
         let mut shared = fixture::shared(now, 20);
         fixture::outputs(&mut shared);
-        written.into_iter().for_each(|broadcast| shared.broadcast_user(broadcast));
+        written.into_iter().for_each(|broadcast| _ = shared.broadcast_user(now.mono, broadcast));
         gossip_writes(now.mono, 1, &mut shared);
         assert_eq!(fixture::outputs(&mut shared).len(), members);
     }

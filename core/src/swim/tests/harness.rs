@@ -47,6 +47,8 @@ pub(super) struct Node {
     pub(super) stalls_until: Option<Instant>,
     pub(super) events: Vec<(Duration, MemberEvent)>,
     pub(super) heard: BTreeSet<Bytes>,
+    /// The number of user messages that the node received, including duplicates.
+    pub(super) copies: usize,
     pub(super) states: Vec<(Bytes, bool)>,
     pub(super) joins: Vec<(u64, usize, Vec<String>)>,
     pub(super) leaves: usize,
@@ -144,6 +146,7 @@ impl Net {
             stalls_until: None,
             events: Vec::new(),
             heard: BTreeSet::new(),
+            copies: 0,
             states: Vec::new(),
             joins: Vec::new(),
             leaves: 0,
@@ -346,7 +349,10 @@ impl Net {
                     }
                 }
                 Output::RemoteState { bytes, join } => self.nodes[from].states.push((bytes, join)),
-                Output::UserMessage { bytes } => self.hear(from, bytes),
+                Output::UserMessage { bytes } => {
+                    self.nodes[from].copies += 1;
+                    self.hear(from, bytes);
+                }
                 Output::Event(event) => {
                     if let MemberEvent::Joined(m) | MemberEvent::Suspected(m) | MemberEvent::Failed(m) = &event {
                         (at, from, m.name.as_str(), m.incarnation, m.state).hash(&mut self.trace);

@@ -19,11 +19,10 @@ const WRITES: u8 = 60;
 fn write(now: Now, shared: &mut Shared, group: u8, len: usize) -> Vec<Output> {
     for key in 0..WRITES {
         let payload = Bytes::from(vec![key; len]);
-        shared.broadcast_user(UserBroadcast {
-            payload,
-            annulus_only: key % 2 == 1,
-            ..user(&key.to_string(), &["a"], 1, 0)
-        });
+        shared.broadcast_user(
+            now.mono,
+            UserBroadcast { payload, annulus_only: key % 2 == 1, ..user(&key.to_string(), &["a"], 1, 0) },
+        );
         if (key + 1) % group == 0 {
             gossip_writes(now.mono, group.into(), shared);
         }
@@ -99,7 +98,7 @@ fn a_large_value_for_annulus_is_streamed_even_if_a_packet_could_hold_it() {
     shared.config.packet_budget = 10 << 20;
     let payload = Bytes::from(vec![1; 100_000]);
     send_user(&"n2".into(), vec![payload.clone()], &mut shared);
-    shared.broadcast_user(UserBroadcast { payload, annulus_only: true, ..user("key", &["a"], 1, 0) });
+    shared.broadcast_user(now.mono, UserBroadcast { payload, annulus_only: true, ..user("key", &["a"], 1, 0) });
     gossip_writes(now.mono, 1, &mut shared);
 
     let outputs = fixture::outputs(&mut shared);
