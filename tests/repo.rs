@@ -133,6 +133,78 @@ fn modules_import_only_from_lower_layers() {
     assert!(faults.is_empty(), "{} imports violate the layering:\n{}", faults.len(), faults.join("\n"));
 }
 
+/// The modules of `core/src/kv` below the gossip store, from the bottom. Each may import only those before it.
+const KV_LAYERS: &[&str] = &[
+    "pair",
+    "snappy",
+    "panic_guard",
+    "value",
+    "laws",
+    "admission",
+    "heartbeat_tracker",
+    "codec",
+    "undecodable",
+    "encoding",
+    "json",
+    "types",
+    "cbor",
+    "raw",
+    "beacons",
+    "cas",
+    "confirmation",
+    "store",
+    "local_cas",
+    "placeholder",
+    "client",
+    "backup",
+];
+
+#[test]
+fn the_modules_of_kv_import_in_one_direction() {
+    let root = annulus_testkit::root().join("core/src/kv");
+    let mut files = Vec::new();
+    collect(&root, &mut files);
+    let mut faults = Vec::new();
+    for file in files.iter().filter(|file| !file.ends_with("tests.rs")) {
+        let path = file.strip_prefix(&root).unwrap().to_str().unwrap().replace('\\', "/");
+        faults.extend(check_kv(&path, &fs::read_to_string(file).unwrap()));
+    }
+    // A value can point to the gossip store's `Slot`.
+    assert_eq!(faults, ["value.rs must not import `gossip`"]);
+}
+
+/// Returns the forbidden imports of a file in `core/src/kv`, outside its tests. An import through the re-exports in
+/// `kv.rs` is forbidden too, because it would hide its layer.
+fn check_kv(path: &str, text: &str) -> Vec<String> {
+    let module = path.split(['/', '.']).next().unwrap();
+    if module == "gossip" {
+        return Vec::new();
+    }
+    let Some(level) = KV_LAYERS.iter().position(|layer| *layer == module) else {
+        return vec![format!("{path}: the module `{module}` is not in KV_LAYERS")];
+    };
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let depth = path.split('/').count();
+    let mut used = Vec::new();
+    names_after(&[&["crate", "kv"], &vec!["super"; depth]], code.parse().unwrap(), &mut used);
+    used.retain(|(_, name)| !KV_LAYERS[..=level].contains(&name.as_str()));
+    used.iter().map(|(_, name)| format!("{path} must not import `{name}`")).collect()
+}
+
+#[test]
+fn kv_check_detects_every_form_of_upward_import() {
+    for text in [
+        "use crate::kv::store::Entry;",
+        "use super::super::{value::Value, store};",
+        "fn f() { crate::kv::store::open(); }",
+    ] {
+        assert_eq!(check_kv("codec/scope.rs", text), ["codec/scope.rs must not import `store`"], "{text}");
+    }
+    assert_eq!(check_kv("codec.rs", "use super::Value;"), ["codec.rs must not import `Value`"]);
+    assert_eq!(check_kv("codec/scope.rs", "use super::Codec; pub(in crate::kv) fn f() {}"), Vec::<String>::new());
+    assert!(check_kv("cellar.rs", "")[0].contains("`cellar` is not in KV_LAYERS"));
+}
+
 /// The folders of the gossip store, from the bottom. Each may import only those before it.
 const GOSSIP_LAYERS: [&str; 6] = ["state", "merge", "spread", "repair", "durability", "transfer"];
 
@@ -202,7 +274,7 @@ fn check(layers: &[Module], path: &str, text: &str) -> (usize, Vec<String>) {
         return (0, vec![format!("{path}: the module `{module}` is not in the table of who may import whom")]);
     };
     let mut used = Vec::new();
-    names_from_the_root(text.parse().unwrap(), &mut used);
+    names_after(&[&["crate"], &["annulus_core"]], text.parse().unwrap(), &mut used);
     let may = |name: &str| {
         name == module
             || TOOLS.contains(&name)
@@ -214,21 +286,17 @@ fn check(layers: &[Module], path: &str, text: &str) -> (usize, Vec<String>) {
     (used.len(), faults)
 }
 
-/// Collects the name after each `crate::` and `annulus_core::`, including each branch of `crate::{…}`. Ignores comments
-/// and strings.
-fn names_from_the_root(tokens: TokenStream, found: &mut Vec<(usize, String)>) {
+/// Collects the name after each of the paths in `roots`, including each branch of `root::{…}`. Ignores comments and
+/// strings.
+fn names_after(roots: &[&[&str]], tokens: TokenStream, found: &mut Vec<(usize, String)>) {
     let tokens: Vec<TokenTree> = tokens.into_iter().collect();
     for (index, token) in tokens.iter().enumerate() {
         if let TokenTree::Group(group) = token {
-            names_from_the_root(group.stream(), found);
+            names_after(roots, group.stream(), found);
         }
-        let is_colon = |at: usize| matches!(tokens.get(at), Some(TokenTree::Punct(colon)) if colon.as_char() == ':');
-        let is_root = ["crate", "annulus_core"].contains(&token.to_string().as_str());
-        if !is_root || !is_colon(index + 1) || !is_colon(index + 2) {
-            continue;
-        }
+        let Some(rest) = roots.iter().find_map(|root| strip_path(&tokens[index..], root)) else { continue };
         let line = token.span().start().line;
-        match tokens.get(index + 3) {
+        match rest.first() {
             Some(TokenTree::Group(tree)) if tree.delimiter() == Delimiter::Brace => {
                 let branches: Vec<TokenTree> = tree.stream().into_iter().collect();
                 let branches =
@@ -239,6 +307,16 @@ fn names_from_the_root(tokens: TokenStream, found: &mut Vec<(usize, String)>) {
             None => {}
         }
     }
+}
+
+/// Returns the tokens after `path` and its final `::`, if they start with that path.
+fn strip_path<'a>(tokens: &'a [TokenTree], path: &[&str]) -> Option<&'a [TokenTree]> {
+    path.iter().try_fold(tokens, |rest, segment| match rest {
+        [TokenTree::Ident(name), TokenTree::Punct(first), TokenTree::Punct(second), rest @ ..] => {
+            (name == segment && first.as_char() == ':' && second.as_char() == ':').then_some(rest)
+        }
+        _ => None,
+    })
 }
 
 #[test]

@@ -13,14 +13,18 @@
 //! - [`client`]: the client for applications. [`confirmation`] has the types of its confirmations.
 //! - [`gossip`], [`pair`]: the gossip store and its wire format.
 //! - [`heartbeat_tracker`]: compact heartbeats for the entries of a value.
+//!
+//! `docs/architecture.md` lists the order in which these modules may import each other.
 
 pub mod admission;
 pub mod backup;
 pub mod beacons;
+mod cas;
 pub mod cbor;
 pub mod client;
 pub mod codec;
 pub mod confirmation;
+mod encoding;
 pub mod gossip;
 pub mod heartbeat_tracker;
 pub mod json;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+pub use super::codec::BEACONS_CODEC;
 use super::codec::{Codec, CodecError};
 use super::snappy;
 use super::value::{Mergeable, Value};
@@ -15,9 +16,6 @@ use crate::clock::Now;
 
 /// The key under which beacons are stored (dskit: `propagation_tracker.go`).
 pub const BEACONS_KEY: &str = "memberlist-propagation-delay-tracker";
-
-/// The codec id for beacons.
-pub const BEACONS_CODEC: &str = "propagationDelayTracker";
 
 /// Maximum size of the value before compression, in bytes.
 const MAX_DECLARED: usize = 1 << 20;

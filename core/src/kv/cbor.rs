@@ -1,11 +1,6 @@
 //! A codec for any mergeable value that serde can serialise. Uses CBOR on the wire and JSON for display.
 
-pub(crate) mod earlier_releases;
 mod records;
-mod scoped;
-pub(super) mod sink;
-pub(super) mod source;
-pub(super) mod structure;
 #[cfg(test)]
 mod tests;
 
@@ -16,11 +11,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use self::records::RecordCodec;
-use self::source::OnFailure;
 use super::codec::{Codec, CodecError};
+pub(crate) use super::encoding::earlier_releases;
+use super::encoding::sink;
+use super::encoding::source::{self, OnFailure};
 use super::pair::MAX_VALUE_LEN;
 use super::types::lww_map::json_map::EncodedMap;
-use super::types::lww_map::{LATEST_MICROS, LwwMap};
+use super::types::lww_map::{LATEST_MICROS, LWW_MAP_CODEC, LwwMap, LwwValue};
 use super::value::{Mergeable, Value};
 
 /// A codec that encodes values of type `T` as CBOR.
@@ -76,6 +73,17 @@ impl<T: Mergeable> CborCodec<T> {
         }
         // The decoder limits nesting to 128 levels, and serde caps allocations based on a declared length.
         decode(bytes).map_err(|error| self.error(error))
+    }
+}
+
+impl<V: LwwValue> LwwMap<V> {
+    /// Returns a CBOR codec for this map type, with the id `annulus.lwwmap`.
+    ///
+    /// Its JSON form shows the stamps: `{"entry": {"value": …, "stamp": …}}`, without `value` for a tombstone. For
+    /// plain JSON use [`LwwMap::from_plain_json`].
+    #[must_use]
+    pub fn codec() -> CborCodec<Self> {
+        CborCodec::new(LWW_MAP_CODEC)
     }
 }
 

@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 
 use self::guarded::KeyScope;
 pub(super) use self::guarded::{KeyCodec, Route};
-pub use self::scope::Scope;
+pub use self::scope::{BEACONS_CODEC, Scope};
 use super::admission::{Admitted, Known};
 use super::heartbeat_tracker::HeartbeatTracker;
 use super::panic_guard::{Faults, Label, Panicked, guarded};

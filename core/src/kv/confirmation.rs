@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::store::{BoxFuture, CasOutcome};
+use futures_core::future::BoxFuture;
+
+use super::cas::CasOutcome;
 use crate::wording;
 
 /// The node that confirms the writes to its store. Keys include their prefix.

@@ -17,8 +17,8 @@ use serde_json::Value as Json;
 
 use self::canonical::Canonical;
 use self::items::Items;
-use super::cbor::sink;
-use super::cbor::source::Original;
+use super::encoding::sink;
+use super::encoding::source::Original;
 use super::pair::MAX_VALUE_LEN;
 
 /// Maximum nesting depth of an entry's value. The CBOR decoder accepts 127 levels, of which the map takes two.

@@ -2,7 +2,7 @@
 
 use futures_util::StreamExt as _;
 
-use super::Watch;
+use super::store::Watch;
 
 /// Drops the item with which the watch of an empty prefix reports that its store has recovered. That item is named after
 /// the prefix, and would look like the delete of a key.

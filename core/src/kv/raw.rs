@@ -8,7 +8,8 @@ use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-use super::{LwwMap, Mergeable as _, Value};
+use super::types::lww_map::LwwMap;
+use super::value::{Mergeable as _, Value};
 use crate::clock::Now;
 
 /// The name of the map's entry.

@@ -1,27 +1,8 @@
 //! Entries that a node holds but cannot decode, and the check that keeps a write from adding any.
 
-use std::fmt;
-use std::sync::Arc;
-
 use super::codec::{Codec, CodecError};
+pub use super::value::Undecodable;
 use super::value::Value;
-use crate::wording::and_more;
-
-/// The entries of a value that this node's type cannot decode.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Undecodable {
-    /// The path of the first such entry.
-    pub(super) entry: String,
-    /// The decoder's error message for that entry.
-    pub(super) reason: Arc<str>,
-    pub(super) count: usize,
-}
-
-impl fmt::Display for Undecodable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "entry {:?} ({}){}", self.entry, self.reason, and_more(self.count - 1))
-    }
-}
 
 /// Returns the undecodable entries of a value that came from a store.
 #[must_use]

@@ -1,6 +1,7 @@
 //! Mergeable values, and the type-erased form that stores use.
 
 mod erased;
+mod undecodable;
 
 use std::any::TypeId;
 use std::collections::BTreeSet;
@@ -8,9 +9,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use self::erased::{Erased, Guarded, typed};
+pub use self::undecodable::Undecodable;
 use super::gossip::Slot;
 use super::panic_guard::{Label, Panicked};
-use super::undecodable::Undecodable;
 use crate::clock::Now;
 
 /// A value that replicas can change independently and then merge (a join-semilattice).

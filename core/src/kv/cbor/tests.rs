@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 use super::earlier_releases::beside_earlier_releases;
 use super::*;
 use crate::clock::Now;
-use crate::kv::LwwValue;
+use crate::kv::encoding::structure;
 use crate::kv::undecodable::check_write;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -7,7 +7,9 @@ use prost::Message;
 
 use super::guarded::{KeyScope, Route};
 use super::{Codec, Codecs, KeyCodec};
-use crate::kv::beacons::BEACONS_CODEC;
+
+/// The codec id for [beacons](crate::kv::beacons).
+pub const BEACONS_CODEC: &str = "propagationDelayTracker";
 
 /// The starts of the codec ids of shard claims, migration records and beacons.
 const INTERNAL_CODECS: [&str; 3] = ["annulus.shards", "annulus.migration.", BEACONS_CODEC];

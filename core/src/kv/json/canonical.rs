@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Unexpected, Visitor};
 use smallvec::SmallVec;
 
-use crate::kv::cbor::structure::{ARRAY, MAP, TEXT, split_head};
+use crate::kv::encoding::structure::{ARRAY, MAP, TEXT, split_head};
 
 /// Appends one value to a buffer.
 pub(super) struct Canonical<'a> {

@@ -7,7 +7,7 @@ use std::iter::repeat_n;
 
 use serde::ser::{Error as _, Serialize, Serializer};
 
-use crate::kv::cbor::structure::{ARRAY, Head, MAP, NEGATIVE, TEXT, UNSIGNED, split_head};
+use crate::kv::encoding::structure::{ARRAY, Head, MAP, NEGATIVE, TEXT, UNSIGNED, split_head};
 
 /// A cursor over canonical CBOR. Each call of `serialize` consumes one item.
 pub(super) struct Items<'a>(Cell<&'a [u8]>);

@@ -15,7 +15,6 @@ pub use self::json_map::JsonEdit;
 use self::slot_value::SlotValue;
 use super::digest_map::{DigestMap, MapEntry, digest_of};
 use crate::clock::Now;
-use crate::kv::cbor::CborCodec;
 use crate::kv::value::Mergeable;
 use crate::shared_map::Change;
 
@@ -35,8 +34,9 @@ pub(crate) const LATEST_MICROS: i64 = 16_725_225_600_000_000;
 /// fields counts as greater. Replicas therefore converge, provided that equal values have equal encodings (do not use
 /// `HashMap` inside `V`).
 ///
-/// With [`CborCodec`], an entry keeps its writer's data until it is written again, even on nodes with another version
-/// of `V`. An entry that such a node cannot decode is invisible there, but can be overwritten or removed by name.
+/// With [`CborCodec`](crate::kv::CborCodec), an entry keeps its writer's data until it is written again, even on nodes
+/// with another version of `V`. An entry that such a node cannot decode is invisible there, but can be overwritten or
+/// removed by name.
 ///
 /// A removed entry remains as a tombstone until the store expires it. Stamps in the future are accepted, so that a
 /// wrong clock does not lose a write. Only stamps beyond the year 2500 are rejected.
@@ -210,15 +210,6 @@ impl<V: LwwValue> LwwMap<V> {
     #[must_use]
     pub fn digest(&self) -> u128 {
         self.entries.digest()
-    }
-
-    /// Returns a CBOR codec for this map type, with the id `annulus.lwwmap`.
-    ///
-    /// Its JSON form shows the stamps: `{"entry": {"value": …, "stamp": …}}`, without `value` for a tombstone. For
-    /// plain JSON use [`LwwMap::from_plain_json`].
-    #[must_use]
-    pub fn codec() -> CborCodec<Self> {
-        CborCodec::new(LWW_MAP_CODEC)
     }
 
     /// Builds a map from plain JSON, `{"entry": value}`, with every entry stamped `now`. Use the result in a join or a

@@ -4,10 +4,9 @@ use std::any::{Any, TypeId};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use super::{ForgottenRemovals, Form, Mergeable, TypeMismatch, Value, ValueError};
+use super::{ForgottenRemovals, Form, Mergeable, TypeMismatch, Undecodable, Value, ValueError};
 use crate::clock::Now;
 use crate::kv::panic_guard::{Label, Panicked, guarded};
-use crate::kv::undecodable::Undecodable;
 
 pub(super) trait Erased: Send + Sync {
     fn type_of(&self) -> TypeId;

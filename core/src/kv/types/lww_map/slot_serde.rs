@@ -8,9 +8,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Slot;
 use super::slot_value::SlotValue;
-use crate::kv::DigestMap;
-use crate::kv::cbor::earlier_releases;
-use crate::kv::cbor::source::Source;
+use crate::kv::encoding::earlier_releases;
+use crate::kv::encoding::source::Source;
+use crate::kv::types::digest_map::DigestMap;
 
 pub(super) fn serialize_entries<V: Serialize, S: Serializer>(
     entries: &DigestMap<Slot<V>>,

@@ -9,8 +9,8 @@ use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value as Json;
 
-use crate::kv::cbor::source::Original;
-use crate::kv::cbor::{earlier_releases, sink, structure};
+use crate::kv::encoding::source::Original;
+use crate::kv::encoding::{earlier_releases, sink, structure};
 use crate::kv::json::EncodedJson;
 
 /// A value of type `V`.

@@ -23,7 +23,7 @@ thread_local! {
 
 /// What to do with an entry that does not decode.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnFailure {
+pub(in crate::kv) enum OnFailure {
     Fail,
     Keep,
 }
@@ -44,7 +44,7 @@ pub(in crate::kv) struct Original<V> {
 }
 
 /// Decodes a value whose entries keep their bytes.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], on_failure: OnFailure) -> Result<T, Error> {
+pub(in crate::kv) fn decode<T: DeserializeOwned>(bytes: &[u8], on_failure: OnFailure) -> Result<T, Error> {
     // Damaged or too deeply nested input is refused as a whole, even if the fault is inside an entry.
     serde_cbor::from_slice::<IgnoredAny>(bytes)?;
 

@@ -13,7 +13,7 @@ use serde_cbor::ser::Write;
 
 use super::source::Original;
 use super::structure::path_to;
-use crate::kv::undecodable::Undecodable;
+use crate::kv::value::Undecodable;
 
 const NULL: u8 = 0xf6;
 
@@ -74,12 +74,12 @@ pub(in crate::kv) fn encode(value: &impl Serialize) -> Result<Vec<u8>, Error> {
 }
 
 /// Returns `true` if the value's encoding is exactly `bytes`.
-pub(super) fn encodes_to(value: &impl Serialize, bytes: &[u8]) -> bool {
+pub(in crate::kv) fn encodes_to(value: &impl Serialize, bytes: &[u8]) -> bool {
     Sink::of(value, bytes.len()).is_ok_and(|sink| sink.bytes == bytes)
 }
 
 /// Finds the undecodable entries of a value, at any depth.
-pub(super) fn find_undecodable<T: Serialize>(value: &T) -> Option<Undecodable> {
+pub(in crate::kv) fn find_undecodable<T: Serialize>(value: &T) -> Option<Undecodable> {
     let sink = Sink::of(value, 0).ok()?;
     let Failure { offset, reason } = sink.first_failure?;
     Some(Undecodable { entry: path_to(&sink.bytes, offset), reason, count: sink.failures })

@@ -1,0 +1,7 @@
+//! Reads and writes CBOR so that the entries of a value can keep the bytes that they were decoded from.
+
+pub(crate) mod earlier_releases;
+mod scoped;
+pub(super) mod sink;
+pub(super) mod source;
+pub(super) mod structure;
