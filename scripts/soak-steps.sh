@@ -1,9 +1,10 @@
 # shellcheck shell=bash
-# Runs the steps of a soak, and records those that pass. `scripts/soak` sources this file.
+# Runs the steps of a soak, and records those that pass. `scripts/soak` and `soak-platforms` source this file.
 
 # The file that lists the steps that passed on this commit. Empty if the run cannot be resumed.
 progress=
 soak_threads=1
+soak_profile=soak
 
 # Prints the current commit. Fails if the files differ from it.
 clean_commit() {
@@ -45,7 +46,7 @@ step() {
 
 # soak_test CARGO_ARGUMENTS… -- [FLAGS…] FILTERS…: runs the selected tests. Fails if any filter selects none.
 soak_test() {
-    local command=(cargo test --locked --profile soak --quiet)
+    local command=(cargo test --locked --profile "$soak_profile" --quiet)
     while [[ $1 != -- ]]; do
         command+=("$1")
         shift

@@ -63,3 +63,13 @@ jobs:
           version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
           rustup toolchain install "$version" --profile minimal
           cargo "+$version" check --locked --workspace --bins --lib --examples
+
+  macos:
+    name: command and demonstration on macOS
+    runs-on: macos-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install stable --profile minimal && rustup default stable
+      - run: cargo run --locked -p annulus-cli -- --version
+      - run: cargo run --locked -p annulus --example multi_node
