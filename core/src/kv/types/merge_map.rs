@@ -303,8 +303,8 @@ proptest::proptest! {
     #[test]
     fn digests_are_equal_exactly_when_all_fields_are(lives in [("[ab]", 0..2_i64, 0..3_u64), ("[ab]", 0..2, 0..3)]) {
         let [one, other] = lives.clone().map(|(key, since, count)| {
-            let mut counter = crate::kv::Counter::default();
-            counter.increment(&crate::kv::Writer::new("n"), count);
+            let mut counter = super::counter::Counter::default();
+            counter.increment(&super::counter::Writer::new("n"), count);
             Generation { value: (count > 0).then_some(counter), since }.digest(&key)
         });
         assert_eq!(one == other, lives[0] == lives[1]);
