@@ -1,4 +1,9 @@
 //! Kills every actor in every way under load. No write may be lost, and callers must not notice the failures.
+//!
+//! The tests in this file use real sockets and threads. `every_kind` adds the actors of the optional features.
+
+mod clients;
+mod every_kind;
 
 use annulus::kv::StoreKind;
 use annulus::node::ActorState;
@@ -10,18 +15,6 @@ use annulus_testkit::cluster::fleet::{
     restarts, two_stores, until,
 };
 use futures_util::StreamExt as _;
-
-/// The actors of a node with all features enabled.
-const ALL_ACTORS: [&str; 8] = [
-    "supervisor",
-    "transport",
-    "gossip",
-    "membership",
-    "mirror",
-    "heartbeat/ingester",
-    "ring-watcher/ingester",
-    "config-watcher",
-];
 
 fn actors(node: &Node) -> Vec<String> {
     node.actors().into_iter().map(|actor| actor.name).collect()
@@ -95,24 +88,6 @@ async fn chaos(fleet: &Fleet) -> workload::Report {
         assert!(node.ready().is_ok());
     }
     report
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn actor_crashes_under_load_lose_no_writes_while_mirroring_to_gossip() {
-    let (runtime, fleet) = mirroring_fleet().await;
-    for node in &fleet.nodes {
-        assert_eq!(actors(node), ALL_ACTORS);
-    }
-    let report = chaos(&fleet).await;
-    // Writes made during the failures must also have reached the secondary store, so read them from there.
-    fleet.mirrored().await;
-    let before = all_identities(&fleet);
-    runtime.write(FLIPPED);
-    fleet.primary(StoreKind::Memberlist).await;
-    report.assert_nothing_lost(&fleet.nodes).await;
-    fleet.complete().await;
-    assert_same_identities(&fleet, &before);
-    fleet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -237,4 +212,23 @@ async fn drilled_to_death(doomed: &annulus::Node, actor: &str) -> Exit {
         }
     };
     tokio::time::timeout(fleet::WAIT_TIMEOUT, ended).await.expect("a node with a crash-looping actor should fail")
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn actor_crashes_under_load_lose_no_writes_while_mirroring_to_gossip() {
+        let (runtime, fleet) = mirroring_fleet().await;
+        let report = chaos(&fleet).await;
+        // Writes made during the failures must also have reached the secondary store, so read them from there.
+        fleet.mirrored().await;
+        let before = all_identities(&fleet);
+        runtime.write(FLIPPED);
+        fleet.primary(StoreKind::Memberlist).await;
+        report.assert_nothing_lost(&fleet.nodes).await;
+        fleet.complete().await;
+        assert_same_identities(&fleet, &before);
+        fleet.stop().await;
+    }
 }
