@@ -143,7 +143,7 @@ fn promised(name: &str) -> String {
 
 #[test]
 fn small_examples_print_their_documented_output() {
-    for name in ["own_value", "quorum_write", "plain_thread", "host_metrics", "events"] {
+    for name in ["own_value", "quorum_write", "plain_thread", "host_metrics", "events", "migrate"] {
         let Some(program) = example(name) else { return };
         let done = clean_command(program.to_str().unwrap()).output().unwrap();
         assert_eq!(String::from_utf8(done.stdout).unwrap(), promised(name), "{name}");
