@@ -1,4 +1,4 @@
-//! Migrates a ring and a value from a central store to gossip, on three running nodes.
+//! Migrates a ring and a value from a central store to gossip, on three running nodes. It takes about 20 seconds.
 //!
 //! ```text
 //! cargo run --example migrate
