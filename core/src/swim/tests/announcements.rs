@@ -93,7 +93,7 @@ fn a_burst_of_relays_ends_quickly() {
     assert!(net.nodes.iter().all(|node| node.heard.len() == 1000));
 }
 
-/// The node `n1`, whose peers `n2` to `n6` accept announcements. It does not probe.
+/// The node `n1`, whose peers `n2` to `n12` accept announcements. It does not probe.
 struct Subject {
     swim: Swim,
     now: Now,
@@ -124,7 +124,7 @@ impl Subject {
         };
         let config = SwimConfig { probe_interval: Duration::ZERO, ..SwimConfig::lan() };
         let local = LocalNode { name: "n1".into(), addr: addr(1), meta: meta(true) };
-        let state = ResumeState { members: (2..=6).map(member).collect(), left: false, seeds: Vec::new() };
+        let state = ResumeState { members: (2..=12).map(member).collect(), left: false, seeds: Vec::new() };
         let rng = rand::SeedableRng::seed_from_u64(1);
         let swim = Swim::resume(config, local, rng, rand::SeedableRng::seed_from_u64(1), now, state);
         let mut subject = Self { swim, now };
@@ -136,7 +136,7 @@ impl Subject {
         self.swim.handle(self.now, input);
         let mut sent = Vec::new();
         while let Some(output) = self.swim.poll_output() {
-            let host = |to| (2..=6).find(|host| addr(*host) == to).unwrap();
+            let host = |to| (2..=12).find(|host| addr(*host) == to).unwrap();
             match output {
                 Output::SendPacket { to, bytes } => {
                     assert!(bytes.len() <= 1400);
@@ -146,11 +146,15 @@ impl Subject {
                     }
                 }
                 Output::OpenStream { exchange, to, bytes, expect_reply, .. } => {
-                    let message = user_message(&bytes, StreamSide::Accepted);
+                    let Some(message) = user_message(&bytes, StreamSide::Accepted) else { continue };
                     sent.push(Sent { host: host(to), exchange: expect_reply.then_some(exchange), message });
                 }
                 Output::RespondStream { bytes: Some(bytes), .. } => {
-                    sent.push(Sent { host: 0, exchange: None, message: user_message(&bytes, StreamSide::Dialed) });
+                    sent.push(Sent {
+                        host: 0,
+                        exchange: None,
+                        message: user_message(&bytes, StreamSide::Dialed).unwrap(),
+                    });
                 }
                 _ => {}
             }
@@ -205,11 +209,11 @@ fn entry(update: &Bytes, local: bool) -> UserBroadcast {
     UserBroadcast { content, payload: update.clone(), ..news("key", Bytes::new(), local) }
 }
 
-fn user_message(stream: &[u8], side: StreamSide) -> Bytes {
+fn user_message(stream: &[u8], side: StreamSide) -> Option<Bytes> {
     let mut decoder = StreamDecoder::new(&PacketOptions::default(), side);
     decoder.feed(stream).unwrap();
-    let Some(StreamMessage::User(message)) = decoder.poll().unwrap() else { panic!("not a user message") };
-    message
+    let Some(StreamMessage::User(message)) = decoder.poll().unwrap() else { return None };
+    Some(message)
 }
 
 fn hosts(sent: &[Sent]) -> Vec<u8> {
@@ -226,7 +230,8 @@ fn only_the_first_round_of_a_write_carries_it_whole() {
         assert_eq!(whole.len(), 3);
 
         let later = node.wait(secs(2));
-        assert!(!later.is_empty() && later.iter().all(|sent| matches!(sent.body(), Some(CompactMessage::Announce(_)))));
+        assert!(!later.is_empty(), "{len} bytes");
+        assert!(later.iter().all(|sent| matches!(sent.body(), Some(CompactMessage::Announce(_)))), "{later:?}");
         assert!(len == 800 || later.iter().all(|sent| !whole.contains(&sent.host)), "their streams may be under way");
     }
 }
