@@ -12,7 +12,7 @@ use std::task::{self, Poll};
 
 use actix::dev::channel::{AddressReceiver, channel};
 use actix::dev::{AsyncContextParts as _, ContextFut, ContextParts, Envelope, EnvelopeProxy as _};
-use actix::{Actor, ActorContext as _, ActorFuture, Addr, AsyncContext as _, Context, fut};
+use actix::{Actor, ActorContext as _, ActorFuture, Addr, AsyncContext as _, Context};
 use futures_util::{FutureExt as _, StreamExt as _};
 
 #[cfg(feature = "messages")]
@@ -43,6 +43,9 @@ pub(crate) trait Host: 'static {
 pub(crate) struct Running<A: Actor<Context = Context<A>>, H: Host> {
     actor: ContextFut<A, Context<A>>,
     shared: Rc<RefCell<Shared<A, H>>>,
+    /// The only address of the empty mailbox. Without one, actix would stop the actor before a cancelled pump can be
+    /// replaced.
+    _keeps_alive: Addr<A>,
     #[cfg(feature = "messages")]
     scope: Option<Scope>,
 }
@@ -64,6 +67,7 @@ impl<A: Actor<Context = Context<A>>, H: Host> Running<A, H> {
         #[cfg(feature = "messages")]
         let scope = host.scope();
         let mut context = Context::<A>::new();
+        let keeps_alive = context.address();
         let (sender, envelopes) = channel(context.parts().capacity());
         *context.parts() = ContextParts::new(envelopes.sender_producer());
         let shared = Rc::new(RefCell::new(Shared {
@@ -75,12 +79,11 @@ impl<A: Actor<Context = Context<A>>, H: Host> Running<A, H> {
             is_receptive: false,
         }));
         context.spawn(Pump(shared.clone()));
-        // actix would stop an actor without futures before a cancelled pump can be replaced.
-        context.spawn(fut::wrap_future(std::future::pending::<()>()));
 
         let running = Self {
             actor: context.into_future(actor),
             shared,
+            _keeps_alive: keeps_alive,
             #[cfg(feature = "messages")]
             scope,
         };
@@ -137,26 +140,47 @@ impl<A: Actor<Context = Context<A>>, H: Host> ActorFuture<A> for Pump<A, H> {
 
     fn poll(self: Pin<&mut Self>, actor: &mut A, context: &mut Context<A>, cx: &mut task::Context<'_>) -> Poll<()> {
         let mut shared = self.0.borrow_mut();
-        // A source that was found empty wakes the task when it has a message.
-        let mut has_inbox = true;
-        let mut has_envelopes = true;
-        while (has_inbox || has_envelopes) && !context.waiting() && shared.slice.admits(cx) {
-            shared.is_inbox_turn = has_inbox && !(has_envelopes && shared.is_inbox_turn);
-            if shared.is_inbox_turn {
-                has_inbox = shared.host.deliver(actor, context, cx);
-            } else if let Poll::Ready(Some(mut envelope)) = shared.poll_envelope(cx) {
-                shared.host.begin_envelope();
-                envelope.handle(actor, context);
-            } else {
-                has_envelopes = false;
-            }
-        }
+        let mut sources = Sources { has_inbox: true, has_envelopes: true };
+        while !context.waiting() && shared.slice.admits(cx) && shared.handle_next(&mut sources, actor, context, cx) {}
         shared.is_receptive = !context.waiting();
         Poll::Pending
     }
 }
 
-impl<A: Actor, H: Host> Shared<A, H> {
+/// The sources that may still have a message in this poll. One that was found empty wakes the task when it has one.
+struct Sources {
+    has_inbox: bool,
+    has_envelopes: bool,
+}
+
+impl<A: Actor<Context = Context<A>>, H: Host> Shared<A, H> {
+    /// Handles one message, or returns `false` if there is none.
+    fn handle_next(
+        &mut self,
+        sources: &mut Sources,
+        actor: &mut A,
+        context: &mut Context<A>,
+        cx: &mut task::Context<'_>,
+    ) -> bool {
+        while sources.has_inbox || sources.has_envelopes {
+            self.is_inbox_turn = sources.has_inbox && !(sources.has_envelopes && self.is_inbox_turn);
+            if self.is_inbox_turn {
+                if self.host.deliver(actor, context, cx) {
+                    return true;
+                }
+                sources.has_inbox = false;
+            } else {
+                if let Poll::Ready(Some(mut envelope)) = self.poll_envelope(cx) {
+                    self.host.begin_envelope();
+                    envelope.handle(actor, context);
+                    return true;
+                }
+                sources.has_envelopes = false;
+            }
+        }
+        false
+    }
+
     fn poll_envelope(&mut self, cx: &mut task::Context<'_>) -> Poll<Option<Envelope<A>>> {
         match self.queued.pop_front() {
             Some(envelope) => Poll::Ready(Some(envelope)),

@@ -87,6 +87,7 @@ pub(crate) fn for_retry<M>((message, fault): (M, Fault)) -> Result<M, Fault> {
 }
 
 /// Moves the task to the end of its run queue. Unlike `yield_now`, this does not make the runtime poll its sockets.
+#[inline]
 fn requeue() -> impl Future<Output = ()> {
     let mut has_paused = false;
     poll_fn(move |cx| {
@@ -105,12 +106,14 @@ struct Posted<'a> {
 }
 
 impl Posted<'_> {
+    #[inline]
     fn withdraw(&mut self) -> bool {
         self.id.take().and_then(|id| self.mailbox.withdraw(id)).is_some()
     }
 }
 
 impl Drop for Posted<'_> {
+    #[inline]
     fn drop(&mut self) {
         self.withdraw();
     }

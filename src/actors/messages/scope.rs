@@ -56,6 +56,7 @@ impl Handling {
     }
 
     /// Makes this the message of the current scope.
+    #[inline]
     pub(crate) fn set(self) {
         CURRENT.with_borrow_mut(|scope| {
             if let Some(scope) = scope {
@@ -70,6 +71,7 @@ impl Scope {
         Self { stop, mailbox, handling: Handling::default(), span: Span::none() }
     }
 
+    #[inline]
     fn current() -> Option<Self> {
         CURRENT.with_borrow(Clone::clone)
     }
@@ -144,6 +146,7 @@ impl Drop for Sender {
 struct Entered<'a>(&'a mut Option<Scope>);
 
 impl Drop for Entered<'_> {
+    #[inline]
     fn drop(&mut self) {
         if std::thread::panicking() {
             PANICKED.set(PANICKED.get().or(Handling::current().name));

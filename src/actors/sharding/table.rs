@@ -50,6 +50,7 @@ impl LeaseClock {
         self.lease_until.store(u64::try_from(until.as_micros()).unwrap_or(0), Ordering::Release);
     }
 
+    #[inline]
     pub(super) fn is_lease_valid(&self) -> bool {
         let until = self.lease_until.load(Ordering::Acquire);
         until == u64::MAX || self.now() < Duration::from_micros(until)
@@ -62,6 +63,7 @@ impl SliceClock for Arc<LeaseClock> {
     }
 
     /// If the lease has lapsed, the next poll of the task cancels the shard.
+    #[inline]
     fn may_run(&self) -> bool {
         self.is_lease_valid()
     }

@@ -168,6 +168,7 @@ impl<'a> Call<'a> {
     }
 
     /// Returns `true` if sending the message now could overtake a deferred tell of the same sender.
+    #[inline]
     fn follows_deferred(&self) -> bool {
         self.defers_tells() && self.exchange.deferred.has(self.shard)
     }
