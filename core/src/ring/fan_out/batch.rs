@@ -28,7 +28,8 @@ use crate::ring::lookup::snapshot::{Shard, Snapshot};
 /// the third. Spawn it to let them finish, or drop it to cancel them.
 #[must_use = "futures do nothing unless polled"]
 pub struct Batch<F, E> {
-    calls: FuturesUnordered<Call<F>>,
+    /// `None` once the batch has resolved. An empty set would take two allocations.
+    calls: Option<FuturesUnordered<Call<F>>>,
     groups: Groups,
     tally: Tally,
     /// Instance ids, indexed by call.
@@ -154,7 +155,8 @@ impl<F: Future<Output = Result<(), E>>, E> Batch<F, E> {
             ids.push(instance.id.clone());
         }
         let errors = ids.iter().map(|_| None).collect();
-        Self { calls, tally: Tally::new(&groups.replicas), groups, ids, errors, is_client_error: |_| false, refused }
+        let tally = Tally::new(&groups.replicas);
+        Self { calls: Some(calls), tally, groups, ids, errors, is_client_error: |_| false, refused }
     }
 
     /// Sets the predicate for client errors, such as HTTP 4xx, which every replica would return alike. They are counted
@@ -166,7 +168,7 @@ impl<F: Future<Output = Result<(), E>>, E> Batch<F, E> {
     }
 
     fn rest(&mut self) -> Rest<F> {
-        Rest(std::mem::take(&mut self.calls))
+        Rest(self.calls.take().unwrap_or_default())
     }
 }
 
@@ -181,8 +183,10 @@ impl<F: Future<Output = Result<(), E>>, E> Future for Batch<F, E> {
         if let Some(error) = this.refused.take() {
             return Poll::Ready((Err(error.into()), this.rest()));
         }
-        while !this.tally.is_done() {
-            let Some((call, result)) = ready!(this.calls.poll_next_unpin(cx)) else { break };
+        while !this.tally.is_done()
+            && let Some(calls) = &mut this.calls
+        {
+            let Some((call, result)) = ready!(calls.poll_next_unpin(cx)) else { break };
             let fault = result.as_ref().err().map(|error| match (this.is_client_error)(error) {
                 true => Fault::Caller,
                 false => Fault::Instance,
@@ -224,7 +228,8 @@ impl<F> Rest<F> {
 
 impl<F, E> fmt::Debug for Batch<F, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Batch").field("calls", &self.calls.len()).finish_non_exhaustive()
+        let calls = self.calls.as_ref().map_or(0, FuturesUnordered::len);
+        f.debug_struct("Batch").field("calls", &calls).finish_non_exhaustive()
     }
 }
 
