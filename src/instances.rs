@@ -138,14 +138,6 @@ impl InstanceActorsBuilder {
         self
     }
 
-    /// Limits the actor's mailbox. `bytes` also limits the unsent data of each connection. Default: 1,024 messages and
-    /// 8 MiB. Higher limits absorb longer bursts, but use more memory for each slow instance.
-    pub fn max_queued(mut self, count: usize, bytes: usize) -> Self {
-        self.0.settings.max_count = count;
-        self.0.settings.max_bytes = bytes;
-        self
-    }
-
     /// Continues traces across nodes, like
     /// [`ShardingBuilder::trace_context`](crate::sharding::ShardingBuilder::trace_context).
     ///

@@ -126,13 +126,16 @@ fn bad_messages_fail_at_once_and_harm_no_other() {
 
 #[test]
 fn a_full_mailbox_refuses_asks_and_a_late_reply_times_out() {
-    let (cluster, fleet) = Fleet::start_with(Cluster::builder(2), |actors| actors.max_queued(2, 1000));
+    const CAPACITY: u64 = 1024;
+    let (cluster, fleet) = Fleet::start(Cluster::builder(2));
     for to in [0, 1] {
-        let asks = (0..3).map(|number| fleet.ask(0, to, Do::PushAndSleep(number, 11 * SECOND)));
-        let kinds: Vec<_> = cluster.run(join_all(asks)).into_iter().map(|result| result.unwrap_err().kind()).collect();
-        assert_eq!(kinds, [Timeout, Timeout, Full]);
+        let asks = (0..=CAPACITY).map(|number| fleet.ask(0, to, Do::PushAndSleep(number, 11 * SECOND)));
+        let mut kinds = cluster.run(join_all(asks)).into_iter().map(|result| result.unwrap_err().kind());
+        assert_eq!(kinds.next_back(), Some(Full));
+        assert!(kinds.all(|kind| kind == Timeout));
         cluster.advance(2 * SECOND);
-        assert_eq!(cluster.run(fleet.ask(0, to, Do::List)).unwrap(), "[0, 1]");
+        assert_eq!(fleet.handled(to), Vec::from_iter(0..CAPACITY));
+        cluster.run(fleet.ask(0, to, Do::List)).unwrap();
     }
 }
 
@@ -172,7 +175,6 @@ fn unsafe_and_invalid_settings_are_refused() {
     let undeclared = InstanceActors::builder(&node.ring(RING).unwrap(), "other");
     for (expected, actor) in [
         ("allow_unauthenticated", actor(builder(node), &log)),
-        ("max_queued", actor(open().max_queued(0, 1), &log)),
         ("port", actor(open().port(0), &log)),
         ("handle", actor(open(), &log).handle::<Do>()),
         ("name", actor(undeclared, &log)),

@@ -57,7 +57,7 @@ fn a_silent_instance_delays_only_the_first_asks() {
 
 #[test]
 fn a_paused_replica_neither_holds_up_a_quorum_nor_fills_the_senders_memory() {
-    let (cluster, fleet) = Fleet::start_with(Cluster::builder(3), |actors| actors.max_queued(1024, 100_000));
+    let (cluster, fleet) = Fleet::start(Cluster::builder(3));
     let ring = cluster.node(0).ring(RING).unwrap();
     let replicas = fleet.handle(0);
     cluster.pause(2);
@@ -66,10 +66,10 @@ fn a_paused_replica_neither_holds_up_a_quorum_nor_fills_the_senders_memory() {
     cluster.run(write).0.unwrap();
     assert!(cluster.elapsed() - began < SECOND);
 
-    let large = (0..100).map(|_| fleet.ask(0, 2, Do::Repeat("x".repeat(10_000), 0)));
+    let large = (0..10).map(|_| fleet.ask(0, 2, Do::Repeat("x".repeat(1_000_000), 0)));
     let results = cluster.run(join_all(large));
     let queued = results.iter().filter(|result| result.as_ref().unwrap_err().kind() != Full).count();
-    assert_eq!(queued, 5, "each request counts twice");
+    assert_eq!(queued, 5, "each request counts twice against 8 MiB");
 }
 
 #[test]

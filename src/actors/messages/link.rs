@@ -188,7 +188,9 @@ impl Link {
         }
         let bytes = request.payload.len();
         if state.pending.len() >= MAX_PENDING || !state.unsent.admits(bytes, max_bytes) {
-            return Err(self.fault(Kind::Full, "the send queue is full; send less, or raise max_queued"));
+            return Err(
+                self.fault(Kind::Full, "the send queue is full; send less, or raise a shard table's max_queued")
+            );
         }
         state.last_id += 1;
         *state.unsent.total_for(bytes) += bytes;

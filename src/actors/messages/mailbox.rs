@@ -121,6 +121,7 @@ pub(crate) struct Queued {
 }
 
 impl Queued {
+    #[inline]
     pub(crate) fn handling(&self, is_exclusive: bool) -> Handling {
         Handling { name: Some(self.job.name()), depth: self.depth, is_tell: !self.job.has_caller(), is_exclusive }
     }
@@ -160,10 +161,8 @@ impl Mailbox {
             return Err((message, Fault::NOT_RUNNING));
         }
         if state.queue.len() + state.unfinished >= self.max_count || state.bytes >= self.max_bytes {
-            return Err((
-                message,
-                Fault::fixed(Kind::Full, "the receiver's mailbox is full; send less, or raise max_queued"),
-            ));
+            let text = "the receiver's mailbox is full; send less, or raise a shard table's max_queued";
+            return Err((message, Fault::fixed(Kind::Full, text)));
         }
         if state.shedder.is_some() && state.sheds(deadline) {
             return Err((message, Fault::SHED));
