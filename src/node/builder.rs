@@ -201,6 +201,9 @@ impl NodeBuilder {
     /// with the problem `hand_over_late`, and [`Node::leave`] reports the hand-over as unfinished. A call for a change
     /// of the ring is repeated until it succeeds.
     ///
+    /// A LEAVING instance must refuse data. The failure of a call that sends data is therefore only logged while a
+    /// receiver is healthy and LEAVING, and for the first 3 s, in which the ring may not show that yet.
+    ///
     /// The future runs outside the node's thread and may block. It is dropped if it is no longer needed or exceeds
     /// `hand_over_timeout`, so it must be safe to repeat. Calls do not overlap, except that a leave begins without
     /// waiting for the call for an earlier change.

@@ -26,7 +26,12 @@ struct Service {
     /// The reasons of each node's calls, except for changes.
     reasons: BTreeMap<usize, Vec<HandOverReason>>,
     failing: Option<usize>,
+    /// The node whose calls do not return yet.
+    stalled: Option<usize>,
     panics: bool,
+    /// The instances that refuse rows.
+    leaving: BTreeSet<String>,
+    refusals: usize,
 }
 
 impl Service {
@@ -42,6 +47,10 @@ impl Service {
         let rows = sources.iter().filter_map(|source| self.rows.get(&*source.id)).flatten();
         for tenant in rows.map(|row| row.tenant.clone()).collect::<BTreeSet<_>>() {
             for transfer in call.transfers(&tenant) {
+                if self.leaving.contains(&*transfer.to.id) {
+                    self.refusals += 1;
+                    return Err("the receiver is leaving");
+                }
                 let mut rows = self.rows.get(&*transfer.from.id).cloned().unwrap_or_default();
                 rows.retain(|row| row.tenant == tenant && transfer.ranges.iter().any(|range| range.contains(row.key)));
                 self.rows.entry(transfer.to.id.to_string()).or_default().extend(rows);
@@ -74,9 +83,16 @@ impl Fleet {
             let read = size.clone();
             let size = size.clone();
             node.shard_sizes(move |_, _| *read.lock()).try_hand_over(RING, move |call| {
-                let mut service = service.lock();
-                *size.lock() = service.shard_size;
-                std::future::ready(service.hand_over(number, &call))
+                let service = service.clone();
+                let size = size.clone();
+                async move {
+                    while service.lock().stalled == Some(number) {
+                        tokio::time::sleep(SECOND / 10).await;
+                    }
+                    let mut service = service.lock();
+                    *size.lock() = service.shard_size;
+                    service.hand_over(number, &call)
+                }
             })
         });
         let fleet = Self { cluster: builder.start(), service };
@@ -113,6 +129,22 @@ impl Fleet {
     fn remove(&mut self, number: usize) -> Vec<String> {
         self.ring(number).set_unregister_on_shutdown(true);
         self.cluster.leave(number)
+    }
+
+    fn begin_removal(&self, number: usize) {
+        self.service.lock().leaving.insert(format!("node-{number}"));
+        self.ring(number).set_unregister_on_shutdown(true);
+        self.cluster.begin_leave(number);
+    }
+
+    /// Advances the time, and checks that no node reports a failed hand-over meanwhile.
+    fn advance_without_alarm(&self, time: Duration) {
+        let end = self.cluster.elapsed() + time;
+        while self.cluster.elapsed() < end {
+            self.cluster.advance(SECOND / 50);
+            let mut problems = self.cluster.nodes().flat_map(annulus::Node::problems);
+            assert_eq!(problems.find(|problem| problem.code == "hand_over_failed").map(|problem| problem.text), None);
+        }
     }
 }
 
@@ -197,6 +229,46 @@ fn a_failed_call_for_a_change_is_repeated_beyond_the_timeout() {
     fleet.service.lock().failing = None;
     fleet.cluster.until("the problem clears", || fleet.problem(2, "hand_over_failed").is_none());
     assert_eq!(fleet.misplaced(), 0);
+}
+
+#[test]
+fn instances_that_leave_together_raise_no_alarm() {
+    let mut fleet = Fleet::start();
+    fleet.cluster.delay(&[1], &[0, 2], SECOND / 2);
+    fleet.begin_removal(1);
+    fleet.begin_removal(2);
+    fleet.advance_without_alarm(5 * SECOND);
+    assert!(fleet.service.lock().refusals > 0, "each node sees the other's leave late");
+    for number in [1, 2] {
+        assert_eq!(fleet.cluster.leave(number), [""; 0]);
+    }
+    fleet.cluster.complete();
+    assert_eq!(fleet.misplaced(), 0);
+}
+
+#[test]
+fn a_leaving_receiver_raises_an_alarm_only_when_it_is_unhealthy() {
+    for hangs in [false, true] {
+        let mut fleet = Fleet::start();
+        fleet.service.lock().stalled = Some(1);
+        // Node 2 has received node 1's rows, and tries to return them to their replica.
+        let rows = fleet.service.lock().rows["node-1"].clone();
+        fleet.service.lock().rows.entry("node-2".to_owned()).or_default().extend(rows);
+        fleet.begin_removal(1);
+        fleet.advance_without_alarm(10 * SECOND);
+        let refusals = fleet.service.lock().refusals;
+        assert!(refusals > 5, "{refusals} refusals");
+
+        if hangs {
+            fleet.cluster.pause(1);
+            fleet.cluster.until("it is reported", || fleet.problem(2, "hand_over_failed").is_some());
+        } else {
+            fleet.service.lock().stalled = None;
+            fleet.advance_without_alarm(5 * SECOND);
+            assert_eq!(fleet.cluster.leave(1), [""; 0]);
+            assert_eq!(fleet.misplaced(), 0);
+        }
+    }
 }
 
 #[test]

@@ -59,6 +59,29 @@ fn a_leaving_ingester_adopts_no_lines() {
     assert!(matches!(adopt(), Err(Refusal::Leaving)));
 }
 
+#[test]
+fn two_ingesters_leave_together_without_an_alarm() {
+    for seed in seeds(0..1) {
+        let mut fleet = Fleet::start(seed, 1, Callback::Example);
+        (0..2).for_each(|_| fleet.add("a"));
+        fleet.settle();
+        let leaving = fleet.in_zone("a").split_off(1);
+        for number in &leaving {
+            fleet.ring(*number).set_unregister_on_shutdown(true);
+            fleet.cluster.begin_leave(*number);
+        }
+        for _ in 0..500 {
+            fleet.cluster.advance(SECOND / 50);
+            let mut problems = fleet.cluster.nodes().flat_map(annulus::Node::problems);
+            let alarm = problems.find(|problem| problem.code.starts_with("hand_over_"));
+            assert!(alarm.is_none(), "seed {seed}: {alarm:?}");
+        }
+        fleet.remove(&leaving);
+        fleet.settle();
+        fleet.audit();
+    }
+}
+
 mod slow {
     use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -17,7 +17,7 @@ use super::transfers::TransferCallback;
 const GRACE: Duration = Duration::from_secs(1);
 
 /// Maximum wait for the local ring to show the instance as leaving. A Consul watch polls once a second.
-const LEAVING_VISIBLE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const LEAVING_VISIBLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns a tenant's shard size in instances or partitions, given the ring name and the tenant. 0 means all.
 pub(crate) type ShardSizes = Arc<dyn Fn(&str, &str) -> usize + Send + Sync>;

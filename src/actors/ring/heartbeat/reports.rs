@@ -97,9 +97,13 @@ pub(super) fn hand_over_late(shared: &HeartbeatShared, error: Option<&str>) {
     shared.events.raise_for(ONE_OFF_TTL, ProblemCode::HandOverLate, &shared.ring, Severity::Warning, text);
 }
 
-/// Reports the result of one attempt at a hand-over.
-pub(super) fn hand_over_attempted(shared: &HeartbeatShared, result: &Result<(), String>) {
-    let Err(error) = result else { return shared.events.clear(ProblemCode::HandOverFailed, &shared.ring) };
+/// Clears the report of a failed hand-over.
+pub(super) fn hand_over_succeeded(shared: &HeartbeatShared) {
+    shared.events.clear(ProblemCode::HandOverFailed, &shared.ring);
+}
+
+/// Reports that a hand-over has failed, and is repeated.
+pub(super) fn hand_over_failed(shared: &HeartbeatShared, error: &str) {
     let text = format!(
         "the application's hand-over callback failed, and is repeated: {error}. Until it succeeds, the new owners of \
          some keys lack their data, so start and stop no further instances"

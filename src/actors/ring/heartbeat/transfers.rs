@@ -1,26 +1,24 @@
 //! Runs the callback from `NodeBuilder::try_hand_over`, and repeats it until it succeeds.
 
 mod call;
+mod retries;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::backoff::Backoff;
 use annulus_core::ring::{Instance, Snapshot, TransferPlan};
 use futures_util::future::{AbortHandle, Abortable, BoxFuture, Either, select};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use self::call::TenantSizes;
 pub use self::call::{HandOver, HandOverReason};
+use self::call::{Named, TenantSizes};
+use self::retries::{Failure, Retries, wait_for_change};
 use super::hand_over::{InstanceOptions, ShardSizes, wait_until_listed, wait_until_unrouted};
 use super::reports;
 use super::shared::HeartbeatShared;
-
-/// The delays after failed calls.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 
 pub(crate) type TransferCallback = Arc<dyn Fn(HandOver) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
@@ -87,7 +85,7 @@ impl Transfers {
         reason: HandOverReason,
         plan: fn(Arc<Snapshot>, &str, &Instance) -> TransferPlan,
     ) -> Arc<Snapshot> {
-        let mut backoff = BACKOFF;
+        let mut retries = Retries::NEW;
         loop {
             let seen = shared.view.snapshot.load_full();
             let planner = {
@@ -96,10 +94,8 @@ impl Transfers {
                 let entry = shared.durable.lock().as_ref().map(|durable| durable.entry().clone()).unwrap_or_default();
                 move || plan(seen, &id, &entry)
             };
-            if self.attempt(shared, reason, Arc::default(), planner).await.is_some() {
-                return seen;
-            }
-            sleep(backoff.next_delay()).await;
+            let Err(failure) = self.attempt(shared, reason, Arc::default(), planner).await else { return seen };
+            retries.wait_after(shared, &seen, failure).await;
         }
     }
 
@@ -126,12 +122,12 @@ impl Transfers {
         let mut followed = self.followed.lock().await;
         let mut exit = shared.exit.clone();
         let work = async {
-            let mut backoff = BACKOFF;
+            let mut retries = Retries::NEW;
             while self.is_due(shared, &followed) {
-                if self.follow_once(shared, &mut followed).await {
-                    backoff.reset();
-                } else {
-                    sleep(backoff.next_delay()).await;
+                let seen = shared.view.snapshot.load_full();
+                match self.follow_once(shared, &seen, &mut followed).await {
+                    Ok(()) => retries = Retries::NEW,
+                    Err(failure) => retries.wait_after(shared, &seen, failure).await,
                 }
             }
         };
@@ -150,38 +146,37 @@ impl Transfers {
             || (self.shard_sizes.is_some() && called_at.elapsed() >= interval)
     }
 
-    /// Makes one call for the changes since the last successful one. Returns whether it has succeeded.
-    async fn follow_once(&self, shared: &HeartbeatShared, followed: &mut Followed) -> bool {
-        let seen = shared.view.snapshot.load_full();
+    /// Makes one call for the changes between the last successful one and `seen`.
+    async fn follow_once(
+        &self,
+        shared: &HeartbeatShared,
+        seen: &Arc<Snapshot>,
+        followed: &mut Followed,
+    ) -> Result<(), Failure> {
         let before = followed.ring.clone().unwrap_or_else(|| seen.clone());
         let plan = TransferPlan::following(before, seen.clone(), &shared.config.id);
         let settled = std::mem::take(&mut followed.settled);
         followed.called_at = None;
 
         let attempt = pin!(self.attempt(shared, HandOverReason::Changed, settled, move || plan));
-        let mut published = shared.view.published.subscribe();
-        let digest = seen.digest();
-        let changed = pin!(async { _ = published.wait_for(|_| shared.view.snapshot.load().digest() != digest).await });
-        let named = match select(attempt, changed).await {
+        let named = match select(attempt, pin!(wait_for_change(shared, seen))).await {
             Either::Left((named, _)) => named,
             // The instance can gain and lose keys before the next call, so no tenant counts as settled.
             Either::Right(((), attempt)) => attempt.await.map(|_| TenantSizes::new()),
         };
-        let Some(named) = named else { return false };
-        *followed = Followed { ring: Some(seen), settled: Arc::new(named), called_at: Some(Instant::now()) };
-        true
+        *followed = Followed { ring: Some(seen.clone()), settled: Arc::new(named?), called_at: Some(Instant::now()) };
+        Ok(())
     }
 
-    /// Calls the callback once, and reports the result. Returns the tenants that it has named, or `None` if it has
-    /// failed. Dropping the future cancels the call.
+    /// Calls the callback once, and returns the tenants that it has named. Dropping the future cancels the call.
     async fn attempt(
         &self,
         shared: &HeartbeatShared,
         reason: HandOverReason,
         settled: Arc<TenantSizes>,
         plan: impl FnOnce() -> TransferPlan + Send + 'static,
-    ) -> Option<TenantSizes> {
-        let named = Arc::<Mutex<TenantSizes>>::default();
+    ) -> Result<TenantSizes, Failure> {
+        let named = Arc::<Mutex<Named>>::default();
         let (mut sender, receiver) = oneshot::channel();
         let task = shared.env.spawn_off_thread({
             let callback = self.callback.clone();
@@ -215,16 +210,20 @@ impl Transfers {
         };
         // The lifecycle limits a join or a leave as a whole.
         let result = match shared.config.hand_over.filter(|_| reason == HandOverReason::Changed) {
-            Some(limit) => timeout(limit, ended).await.unwrap_or_else(|_| Err("it exceeded hand_over_timeout".into())),
+            Some(limit) => timeout(limit, ended).await.unwrap_or_else(|_| {
+                // No receiver's refusal explains this.
+                named.lock().receivers.clear();
+                Err("it exceeded hand_over_timeout".into())
+            }),
             None => ended.await,
         };
-        reports::hand_over_attempted(shared, &result);
-        match result {
-            Ok(()) => Some(std::mem::take(&mut *named.lock())),
-            Err(error) => {
-                *self.last_error.lock() = Some(error);
-                None
-            }
+        let Named { tenants, receivers } = std::mem::take(&mut *named.lock());
+        if let Err(error) = result {
+            tracing::info!(ring = %shared.ring, ?reason, %error, "a hand-over failed, and is repeated");
+            *self.last_error.lock() = Some(error.clone());
+            return Err(Failure { error, receivers });
         }
+        reports::hand_over_succeeded(shared);
+        Ok(tenants)
     }
 }

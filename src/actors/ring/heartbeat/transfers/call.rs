@@ -1,6 +1,6 @@
 //! The argument of the callback from `NodeBuilder::try_hand_over`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -14,6 +14,13 @@ use crate::actors::ring::heartbeat::hand_over::ShardSizes;
 
 /// Shard sizes, by tenant.
 pub(super) type TenantSizes = BTreeMap<String, usize>;
+
+/// The tenants that a call has named, and the instances that their transfers go to.
+#[derive(Default)]
+pub(super) struct Named {
+    pub(super) tenants: TenantSizes,
+    pub(super) receivers: BTreeSet<Arc<str>>,
+}
 
 /// The reason for a [`HandOver`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,8 +66,7 @@ pub struct HandOver {
     pub(super) shard_sizes: Option<ShardSizes>,
     /// The tenants whose data the previous call left on its owners.
     pub(super) settled: Arc<TenantSizes>,
-    /// The tenants that this call has named.
-    pub(super) named: Arc<Mutex<TenantSizes>>,
+    pub(super) named: Arc<Mutex<Named>>,
 }
 
 impl HandOver {
@@ -103,8 +109,11 @@ impl HandOver {
     #[must_use]
     pub fn transfers(&self, tenant: &str) -> Vec<Transfer> {
         let size = self.shard_sizes.as_ref().map_or(0, |size| size(&self.ring, tenant));
-        self.named.lock().insert(tenant.to_owned(), size);
-        self.plan.transfers(tenant, size, self.settled.get(tenant) == Some(&size))
+        let transfers = self.plan.transfers(tenant, size, self.settled.get(tenant) == Some(&size));
+        let mut named = self.named.lock();
+        named.tenants.insert(tenant.to_owned(), size);
+        named.receivers.extend(transfers.iter().map(|transfer| transfer.to.id.clone()));
+        transfers
     }
 }
 
