@@ -41,4 +41,6 @@ pub(crate) use self::connector::{Authorities, Connector, OwnCertificate};
 pub(crate) use self::handshake_error::{BadCertificate, Fault};
 #[cfg(feature = "tls")]
 pub(crate) use self::members::{MemberTls, MemberTlsOptions};
+#[cfg(any(feature = "messages", feature = "routing"))]
+pub(crate) use self::reload::RENEWAL_AGE;
 pub(crate) use self::reload::{Reload, Span};

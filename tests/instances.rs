@@ -1,6 +1,7 @@
 //! The actors on a ring's instances, through the public API.
 
 mod asks;
+mod certificates;
 mod identity;
 mod lifetime;
 mod replica;

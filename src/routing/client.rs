@@ -5,6 +5,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING};
@@ -16,11 +17,13 @@ use hyper::client::conn::http2;
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::ForwardedBody;
 use super::dialer::Dialer;
 use crate::connector::causes;
 use crate::task;
+use crate::tls::RENEWAL_AGE;
 
 /// How long an idle HTTP/1.1 connection is reused. actix-web closes it after 5 s, which would race with a new request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -61,21 +64,46 @@ pub(super) enum SendErrorKind {
 pub(super) struct Client {
     pub(super) http1_dialer: Dialer,
     pub(super) http2_dialer: Dialer,
+    pools: Arc<ArcSwap<Pools>>,
+}
+
+/// The open connections. Dropping them lets the requests in progress finish.
+struct Pools {
     http1: legacy::Client<Dialer, ForwardedBody>,
     /// The connections for bodies that may exceed [`SMALL_BODY`]. HTTP/2 has its own flow control, so it needs none.
     http1_uploads: legacy::Client<Dialer, ForwardedBody>,
     /// hyper-util's pool is not used for HTTP/2, because it would replace the request's authority with the address.
-    http2: Arc<Mutex<HashMap<Authority, Http2Connection>>>,
+    http2: Mutex<HashMap<Authority, Http2Connection>>,
+    /// With TLS, the time from which requests need new connections, so that certificates are verified again.
+    expires: Option<Instant>,
 }
 
-impl Client {
-    pub(super) fn new(http1_dialer: Dialer, http2_dialer: Dialer) -> Self {
+impl Pools {
+    fn new(http1_dialer: &Dialer) -> Self {
         let mut pool = legacy::Client::builder(TokioExecutor::new());
         pool.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
         let http1_uploads = pool.build(http1_dialer.clone().for_uploads());
         // Copying a small body behind its head is cheaper than a vectored write.
         let http1 = pool.http1_writev(false).build(http1_dialer.clone());
-        Self { http1_dialer, http2_dialer, http1, http1_uploads, http2: Arc::default() }
+        let expires = http1_dialer.uses_tls().then(|| Instant::now() + RENEWAL_AGE);
+        Self { http1, http1_uploads, http2: Mutex::default(), expires }
+    }
+}
+
+impl Client {
+    pub(super) fn new(http1_dialer: Dialer, http2_dialer: Dialer) -> Self {
+        let pools = Arc::new(ArcSwap::from_pointee(Pools::new(&http1_dialer)));
+        Self { http1_dialer, http2_dialer, pools }
+    }
+
+    /// Returns the pools, after replacing them if they have expired.
+    fn pools(&self) -> Arc<Pools> {
+        let pools = self.pools.load_full();
+        if pools.expires.is_none_or(|expires| Instant::now() < expires) {
+            return pools;
+        }
+        self.pools.compare_and_swap(&pools, Arc::new(Pools::new(&self.http1_dialer)));
+        self.pools.load_full()
     }
 
     /// Sends a request to `address` over HTTP/1.1.
@@ -88,7 +116,8 @@ impl Client {
         let address = parse(address)?;
         let has_length = head.headers.contains_key(CONTENT_LENGTH) || body.size_hint().exact().is_some();
         let is_small = body.size_hint().upper().is_some_and(|upper| upper <= SMALL_BODY);
-        let pool = if is_small { &self.http1 } else { &self.http1_uploads };
+        let pools = self.pools();
+        let pool = if is_small { &pools.http1 } else { &pools.http1_uploads };
         let mut request = request(head, Version::HTTP_11, Scheme::HTTP, address.clone(), body)?;
         let headers = request.headers_mut();
         if let Some(host) = original_authority(head).and_then(|host| HeaderValue::from_str(host.as_str()).ok()) {
@@ -121,7 +150,8 @@ impl Client {
         let authority = original_authority(head).unwrap_or_else(|| address.clone());
         let mut request = request(head, Version::HTTP_2, scheme, authority, body)?;
         request.headers_mut().remove(HOST);
-        let connection = self.http2_connection(&address);
+        let pools = self.pools();
+        let connection = self.http2_connection(&pools, &address);
         let mut sender = connection.clone().await?;
         sender.try_send_request(request).boxed().await.map_err(|mut error| {
             let was_returned = error.take_message().is_some();
@@ -129,7 +159,7 @@ impl Client {
             if !was_returned && !was_rejected(&error) {
                 return SendError::new(SendErrorKind::Broken, &error);
             }
-            let mut pool = self.http2.lock();
+            let mut pool = pools.http2.lock();
             if pool.get(&address).is_some_and(|pooled| pooled.ptr_eq(&connection)) {
                 pool.remove(&address);
             }
@@ -137,11 +167,11 @@ impl Client {
         })
     }
 
-    fn http2_connection(&self, address: &Authority) -> Http2Connection {
+    fn http2_connection(&self, pools: &Pools, address: &Authority) -> Http2Connection {
         let is_usable = |connection: &Http2Connection| {
             connection.peek().is_none_or(|opened| opened.as_ref().is_ok_and(|sender| !sender.is_closed()))
         };
-        let mut pool = self.http2.lock();
+        let mut pool = pools.http2.lock();
         if let Some(connection) = pool.get(address).filter(|connection| is_usable(connection)) {
             return connection.clone();
         }

@@ -12,7 +12,7 @@ use crate::tls::{Authorities, OwnCertificate};
 /// TLS settings for the connections from a routing layer to other instances. Requires the feature `routing-tls`.
 ///
 /// The files are in PEM format. They are read again for each new connection, so they can be replaced at run time.
-/// The node does not monitor the expiry of these certificates.
+/// A connection takes new requests for at most 15 minutes. The node does not monitor the expiry of these certificates.
 ///
 /// ```no_run
 /// use annulus::routing::{ClientTls, RouteLayer};

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+/// The age at which a client replaces a TLS connection to another node, so that both certificates are verified again.
+#[cfg(any(feature = "messages", feature = "routing"))]
+pub(crate) const RENEWAL_AGE: Duration = Duration::from_secs(15 * 60);
+
 /// A certificate's validity period, as time since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Span {

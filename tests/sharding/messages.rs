@@ -14,6 +14,7 @@ use annulus::sharding::MessageErrorKind::{self, *};
 use annulus::sharding::{MessageError, OwnedShard, ShardMessage, ShardingBuilder};
 use annulus::testing::{Cluster, MemoryBackend};
 use annulus_core::test_support::seeds::seeds;
+use annulus_testkit::certificates::{Authority, MemberFiles};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -210,6 +211,19 @@ fn actix_web_serves_asks_in_a_test_cluster() {
 
 mod slow {
     use super::*;
+
+    #[test]
+    fn a_reply_arrives_although_its_tls_connection_has_expired() {
+        let files = MemberFiles::of(&Authority::new("ours"));
+        let cluster = Cluster::builder(2).backend("central", MemoryBackend::default()).configure(move |_, config| {
+            files.apply(config);
+            config.memberlist.tls_server_name = "members".to_owned();
+        });
+        let cluster = cluster.start();
+        let [table, _] = start(&cluster, |table| table);
+        let key = keys_on(&table, 1)[0];
+        cluster.run(table.ask_within(key, Do::Sleep(35 * 60 * SECOND), 3600 * SECOND)).unwrap();
+    }
 
     #[test]
     fn scaling_and_restarts_keep_every_message_once_and_in_order() {

@@ -200,7 +200,7 @@ impl Driver {
         match link.connect(&self.links.sockets).await {
             Ok(connection) => {
                 self.links.reachability.record_success(id);
-                let end = link.carry(connection).await;
+                let end = link.carry(connection, &self.links.sockets).await;
                 let has_timed_out = end.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut);
                 link.end(end);
                 has_timed_out

@@ -12,10 +12,14 @@ use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::sockets::Sockets;
+use crate::tls::RENEWAL_AGE;
 use crate::transport::Stream;
 
 /// The time limit for connecting, for TLS and for the first exchange of frames together.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The age at which a server takes no more requests on a TLS connection. A current client has replaced it long before.
+pub(crate) const MAX_TLS_AGE: Duration = RENEWAL_AGE.saturating_mul(2);
 
 /// The interval of the client's pings, and the number of intervals without input after which a connection is closed.
 const TICK: Duration = Duration::from_secs(5);

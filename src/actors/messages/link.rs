@@ -1,5 +1,7 @@
 //! The queue and the connection that carry requests to one peer.
 
+mod renewal;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::io;
@@ -13,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use self::renewal::{Carrier, Role};
 use super::connection::{Connection, HANDSHAKE_TIMEOUT, unexpected_frame};
 use super::sockets::Sockets;
 use super::{Fault, Kind};
@@ -299,27 +302,40 @@ impl Link {
         }
     }
 
-    /// Carries requests until the connection ends.
-    pub(crate) async fn carry(&self, mut connection: Connection) -> End {
-        poll_fn(|cx| self.poll(&mut connection, cx)).await
+    /// Carries requests until the connection ends. A TLS connection is replaced periodically.
+    pub(crate) async fn carry(&self, connection: Connection, sockets: &Sockets) -> End {
+        let mut carrier = Carrier::new(connection);
+        match sockets.uses_tls() {
+            true => self.carry_with_renewals(carrier, sockets).await,
+            false => poll_fn(|cx| self.poll(&mut carrier, cx)).await,
+        }
     }
 
-    fn poll(&self, connection: &mut Connection, cx: &mut Context<'_>) -> Poll<End> {
+    fn poll(&self, carrier: &mut Carrier, cx: &mut Context<'_>) -> Poll<End> {
         // Read first, so that nothing is written to a connection that is known to be closed.
-        if let Poll::Ready(end) = self.poll_responses(connection, cx) {
+        if let Poll::Ready(end) = self.poll_responses(carrier, cx) {
             return Poll::Ready(end);
         }
+        let Carrier { connection, role } = carrier;
         if connection.has_ticked(cx)? {
             connection.queue(Frame::Request(PING));
         }
-        self.is_silent.store(connection.has_missed_ping(), Ordering::Relaxed);
-        ready!(connection.poll_write(cx, |cx, into| self.take(cx, into)))?;
+        if *role != Role::Retired {
+            self.is_silent.store(connection.has_missed_ping(), Ordering::Relaxed);
+        }
+        ready!(connection.poll_write(cx, |cx, into| {
+            if *role == Role::Sending {
+                self.take(cx, into);
+            }
+        }))?;
         Poll::Pending
     }
 
-    fn poll_responses(&self, connection: &mut Connection, cx: &mut Context<'_>) -> Poll<End> {
+    fn poll_responses(&self, carrier: &mut Carrier, cx: &mut Context<'_>) -> Poll<End> {
+        let Carrier { connection, role } = carrier;
         loop {
             match connection.next_frame(MAX_WHOLE_STATE)? {
+                Some(Frame::Reply(renewal::BARRIER, _)) if *role == Role::Yielding => *role = Role::Retired,
                 Some(Frame::Close) => {
                     return Poll::Ready(Ok(self.fault(Kind::Unavailable, "it has closed its message port")));
                 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, MAX_TRACE_CONTEXT, Request, Verb};
 use futures_util::StreamExt as _;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::connection::{Connection, HANDSHAKE_TIMEOUT, unexpected_frame};
+use super::connection::{Connection, HANDSHAKE_TIMEOUT, MAX_TLS_AGE, unexpected_frame};
 use super::outbox::{Outbox, response};
 use super::sockets::{Listener, Sockets};
 use super::{Fault, Kind, Tasks};
@@ -24,6 +24,9 @@ const MAX_CONNECTIONS: usize = 4096;
 
 /// How long a closing connection waits for the peer to read the last frames.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The interval at which an expired connection checks whether its last requests have been handled.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The receivers behind a port.
 pub(crate) trait Service: Send + Sync + 'static {
@@ -90,13 +93,25 @@ impl<S: Service> Session<S> {
             verdict.map(|()| connection).map_err(|fault| io::Error::other(fault.text.into_owned()))
         };
         let mut connection = timeout_at(deadline, handshake).await??;
-        let mut trace_context = Vec::new();
         tokio::select! {
             biased;
             () = when_woken(self.closing.cancelled()) => {}
-            failed = poll_fn(|cx| self.poll(&mut connection, &mut trace_context, cx)) => return failed,
+            served = self.serve(&mut connection) => served?,
         }
         timeout(CLOSE_TIMEOUT, self.close(connection)).await?
+    }
+
+    /// Serves requests until the connection fails, or must be closed so that the peer's certificate is verified again.
+    async fn serve(&self, connection: &mut Connection) -> io::Result<()> {
+        let mut trace_context = Vec::new();
+        tokio::select! {
+            biased;
+            () = when_woken(sleep(MAX_TLS_AGE)), if self.server.sockets.uses_tls() => {}
+            failed = poll_fn(|cx| self.poll(connection, &mut trace_context, cx)) => return failed,
+        }
+        poll_fn(|cx| self.poll_expired(connection, cx)).await?;
+        let _ = timeout(CLOSE_TIMEOUT, self.await_responses()).await;
+        Ok(())
     }
 
     fn check(&self, hello: Frame<'_>) -> Result<(), Fault> {
@@ -137,6 +152,27 @@ impl<S: Service> Session<S> {
             }
         }
         Poll::Pending
+    }
+
+    /// Keeps an expired connection open for the responses to earlier requests. Returns when there are no more, or when
+    /// the peer sends another request, which is not handled.
+    fn poll_expired(&self, connection: &mut Connection, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        connection.has_ticked(cx)?;
+        let _ = connection.poll_write(cx, |cx, into| self.outbox.take(cx, into))?;
+        while !self.outbox.has_all_responses() && !self.outbox.is_full() {
+            match connection.next_frame(MAX_MESSAGE)? {
+                Some(Frame::Request(Request { verb: Verb::PING, id, .. })) => self.outbox.respond(id, Ok(&[])),
+                Some(_) => return Poll::Ready(Ok(())),
+                None => ready!(connection.poll_read(cx))?,
+            }
+        }
+        if self.outbox.has_all_responses() { Poll::Ready(Ok(())) } else { Poll::Pending }
+    }
+
+    async fn await_responses(&self) {
+        while !self.outbox.has_all_responses() {
+            sleep(DRAIN_INTERVAL).await;
+        }
     }
 
     /// Sends the last responses, and lets the peer repeat its other requests elsewhere.

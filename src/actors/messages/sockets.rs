@@ -71,6 +71,10 @@ impl Sockets {
         Ok(())
     }
 
+    pub(super) fn uses_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
     pub(super) fn label(&self) -> &[u8] {
         self.labels.label.as_bytes()
     }

@@ -9,7 +9,7 @@ use annulus::config::{Config, RingConfig, StoreKind};
 use annulus::routing::{ClientTls, RouteLayer};
 use annulus::stores::memory::Memory;
 use annulus::{Node, key_hash};
-use annulus_testkit::certificates::{Authority, in_days};
+use annulus_testkit::certificates::{Authority, MemberFiles, in_days};
 use axum::Router;
 use axum::http::request::Parts;
 use axum::http::uri::PathAndQuery;
@@ -247,4 +247,24 @@ async fn host_and_trailers_are_forwarded_over_mutual_tls_in_both_http_versions()
         let error = layer.tls(&tls.clone().ca_file(folder.path().join("missing.pem"))).unwrap_err();
         assert!(error.to_string().contains("missing.pem"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn an_open_connection_is_not_reused_long_after_its_authority_was_removed() {
+    let (listener, address) = listen().await;
+    let (_nodes, layer) = owner_and_gateway(&address).await;
+    let authority = Authority::new("shop");
+    serve_mutual_tls(listener, &authority);
+    let files = MemberFiles::of(&authority);
+    let tls = ClientTls::new().ca_file(files.path("ca")).server_name("shop.internal");
+    let layer = layer.http2().tls(&tls.identity(files.path("cert"), files.path("key"))).unwrap();
+    assert_eq!(post(layer.clone()).await.0, 200);
+
+    files.trust(&[&Authority::new("other")]);
+    assert_eq!(post(layer.clone()).await.0, 200, "the connection is reused");
+    tokio::time::pause();
+    tokio::time::advance(std::time::Duration::from_secs(15 * 60)).await;
+    tokio::time::resume();
+    let (status, _, reason, _) = post(layer).await;
+    assert!(status == 502 && reason.contains("TLS handshake with"), "{status} {reason}");
 }

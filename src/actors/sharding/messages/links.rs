@@ -110,7 +110,7 @@ impl Driver {
 
     async fn converse(&self) -> End {
         match self.link.connect(&self.exchange.sockets).await {
-            Ok(connection) => self.link.carry(connection).await,
+            Ok(connection) => self.link.carry(connection, &self.exchange.sockets).await,
             Err(end) => end,
         }
     }

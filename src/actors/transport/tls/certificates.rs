@@ -34,8 +34,9 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// instant.
 const MAX_RELOAD_FAILURES: u32 = 2;
 
-/// Interval at which TLS sessions are discarded, so that peers are verified again.
-const SESSION_LIFETIME: Duration = Duration::from_secs(3600);
+/// Interval at which TLS sessions are discarded, so that peers are verified again. A message connection that resumed a
+/// session lasts up to 30 minutes longer, and the sum must stay below the hour that the manual promises.
+const SESSION_LIFETIME: Duration = Duration::from_secs(25 * 60);
 
 /// Upper bound on how early expiry is reported. The warning starts when a tenth of the validity period is left. By
 /// then, automated renewal is overdue, as it happens when a third is left.
