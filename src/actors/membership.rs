@@ -220,6 +220,7 @@ impl Membership {
                 self.shared.report_seeds();
             }
             Output::PacketRejected { from, error } => self.shared.rejected_peers.refused(from, &error),
+            Output::Outsider { ip, name } => self.shared.rejected_peers.outside_networks(ip, name),
             Output::Undialable { alive, reason } => {
                 let MembershipShared { env, events, heartbeat_timeout, .. } = &*self.shared;
                 self.addresses.undialable(env.instant(), *heartbeat_timeout, events, &alive, reason);

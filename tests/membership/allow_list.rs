@@ -1,8 +1,10 @@
 //! Tests the network allow-list and the metrics for rejected traffic, over real sockets.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use annulus::swim::MemberState;
+use annulus::testing::Cluster;
 use annulus::{Config, Node};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -41,6 +43,30 @@ async fn a_node_outside_the_allowed_networks_does_not_become_a_member() {
     }
     outsider.stop().await;
     fleet.stop().await;
+}
+
+#[test]
+fn a_peer_outside_the_allowed_networks_is_reported_until_it_stops() {
+    let cluster = Cluster::builder(2).configure(|number, config| {
+        if number < 2 {
+            config.memberlist.cidrs_allowed = vec!["10.0.0.1/32".into(), "10.0.0.2/32".into()];
+        }
+    });
+    let mut cluster = cluster.start();
+    cluster.add();
+    let reported = |cluster: &Cluster| {
+        let problems = [0, 1].into_iter().flat_map(|number| cluster.node(number).problems());
+        problems.filter(|problem| problem.code == "foreign_network").collect::<Vec<_>>()
+    };
+    for _ in 0..30 {
+        cluster.advance(Duration::from_secs(10));
+        let problems = reported(&cluster);
+        assert!(problems.iter().all(|problem| problem.subject == "10.0.0.3"), "{problems:?}");
+        assert!(problems.iter().any(|problem| problem.text.contains("node-2")), "{problems:?}");
+    }
+    cluster.kill(2);
+    cluster.advance(Duration::from_secs(100));
+    assert_eq!(reported(&cluster), []);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

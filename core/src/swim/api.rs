@@ -1,6 +1,6 @@
 //! Inputs and outputs of the membership core.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -208,6 +208,13 @@ pub enum Output {
         from: SocketAddr,
         /// Why it was refused.
         error: WireError,
+    },
+    /// An address outside the allowed networks sent a valid packet, or was announced as a member's.
+    Outsider {
+        /// The address.
+        ip: IpAddr,
+        /// The member's name, if the address was announced.
+        name: Option<NodeName>,
     },
     /// An announcement with an undialable address was rejected. Reported at most once a minute per name, for up to 64
     /// names.

@@ -183,6 +183,9 @@ impl Swim {
             Err(error) => return self.on_unreadable_packet(from, bytes, error),
         };
         self.labels.record_label(from, &packet.label, &self.shared.members);
+        if !self.shared.config.allowed_networks.allows(from.ip()) {
+            self.shared.effects.push(Output::Outsider { ip: from.ip(), name: None });
+        }
         for refused in &packet.refused {
             self.shared.effects.stats.refuse_message(refused.reason());
         }

@@ -301,6 +301,13 @@ problem_codes! {
             addresses from its `join_members`.",
         alert: "AnnulusForeignLabel",
     }
+    ForeignNetwork = "foreign_network" {
+        explanation: "A peer gossips from the address in the subject, which is outside `memberlist.cidrs_allowed`. It is \
+            rejected as a member, but [can still join the rings, and read and write \
+            values](security.md#limits-on-peers).",
+        remedy: "If the peer belongs to the cluster, add its network to the setting. Otherwise stop it, or keep it out \
+            with encryption keys, TLS or a firewall. Then remove its instances with `annulus ring forget`.",
+    }
     ForeignTransport = "foreign_transport" {
         explanation: "Gossip from the address in the subject is rejected, because that peer uses the transport `tcp` \
             and this node uses `udp`. In the opposite case, only the peer reports a problem: `seed_unreachable`.",

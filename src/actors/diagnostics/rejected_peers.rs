@@ -1,5 +1,5 @@
-//! Reports peers whose gossip is rejected because of their label, keys or transport. They belong to another cluster or
-//! are misconfigured.
+//! Reports peers whose gossip is rejected because of their label, keys, transport or network. They belong to another
+//! cluster or are misconfigured.
 //!
 //! A misconfigured node sees only that its seeds do not respond. The nodes that reject it know the cause, so they
 //! report the cause together with its address. A misconfigured node that used to be a member keeps receiving its former
@@ -8,6 +8,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use annulus_core::wire::message::NodeName;
 use annulus_core::wire::{Label, WireError};
 use parking_lot::Mutex;
 
@@ -27,11 +28,19 @@ pub(crate) struct RejectedPeers {
     limiter: Mutex<PeerReportLimiter<Option<Label>>>,
     /// The peers that use the other transport.
     tcp_peers: Mutex<PeerReportLimiter<()>>,
+    /// The peers outside the allowed networks, with their names if known.
+    outsiders: Mutex<PeerReportLimiter<Option<NodeName>>>,
 }
 
 impl RejectedPeers {
     pub(crate) fn new(events: EventHub, wire: Arc<WireOptions>) -> Arc<Self> {
-        Arc::new(Self { events, wire, limiter: Mutex::default(), tcp_peers: Mutex::default() })
+        Arc::new(Self {
+            events,
+            wire,
+            limiter: Mutex::default(),
+            tcp_peers: Mutex::default(),
+            outsiders: Mutex::default(),
+        })
     }
 
     /// Records that a packet or stream from `from` was rejected.
@@ -79,6 +88,25 @@ impl RejectedPeers {
                         (Mimir, Loki and Tempo use tcp)";
             self.events.raise_for(PROBLEM_TTL, ProblemCode::ForeignTransport, &ip.to_string(), Severity::Warning, text);
         }
+    }
+
+    /// Records that a peer at `ip` takes part in gossip from outside `memberlist.cidrs_allowed`.
+    pub(crate) fn outside_networks(&self, ip: IpAddr, name: Option<NodeName>) {
+        let ip = ip.to_canonical();
+        let now = self.events.env().instant();
+        let mut outsiders = self.outsiders.lock();
+        let name = name.or_else(|| outsiders.last_fault(now, ip).cloned().flatten());
+        if !outsiders.should_report(now, ip, name.clone()) {
+            return;
+        }
+        drop(outsiders);
+        let peer = name.map_or_else(|| "a peer".to_owned(), |name| format!("the peer {:?}", name.as_str()));
+        let text = format!(
+            "{peer} gossips from this address, which is outside memberlist.cidrs_allowed. It is rejected as a member, \
+             but can still join the rings, and read and write values. If it belongs to this cluster, add its network \
+             to the setting. Otherwise stop it, or keep it out with encryption keys, TLS or a firewall"
+        );
+        self.events.raise_for(PROBLEM_TTL, ProblemCode::ForeignNetwork, &ip.to_string(), Severity::Warning, text);
     }
 
     /// Returns the label that `ip` recently sent and this node rejected, if any.

@@ -285,8 +285,8 @@ section! {
         /// store is down. With lower values, peers may treat the node as failed.
         #[serde(with = "units::duration")]
         pub leave_timeout: Duration = Duration::from_secs(20),
-        /// Networks that members may be in, such as 10.0.0.0/8 or fd00::/8. Announcements from or about other addresses
-        /// are rejected and counted. Empty allows all addresses.
+        /// Networks that members may be in, such as 10.0.0.0/8 or fd00::/8. Other peers are rejected as members and
+        /// reported, but can still read and change rings and values. Empty allows all.
         #[serde(deserialize_with = "units::list")]
         pub cidrs_allowed: Vec<String>,
         /// Use TLS between nodes. Compatible with dskit, but every node also requests a client certificate. Needs

@@ -387,6 +387,7 @@ impl Driver {
                 | Output::Contacted { .. }
                 | Output::PacketRejected { .. }
                 | Output::Twin { .. }
+                | Output::Outsider { .. }
                 | Output::LeaveChecked(_)
                 | Output::LargeMessagesLost { .. }
                 | Output::LargeMessagesArrive

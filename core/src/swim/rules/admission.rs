@@ -60,6 +60,9 @@ impl Announcements {
         known: Option<&Arc<Member>>,
         shared: &mut Shared,
     ) -> Option<Vsn> {
+        if let Some(ip) = alive.addr.to_ip().filter(|ip| !shared.config.allowed_networks.allows(*ip)) {
+            shared.effects.push(Output::Outsider { ip, name: Some(alive.node.clone()) });
+        }
         let refusal = match alive.vsn {
             None => Some("alive_without_versions"),
             Some(vsn) if !is_compatible(&shared.config.vsn(), &vsn) => Some("alive_incompatible"),

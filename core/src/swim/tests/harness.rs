@@ -364,7 +364,7 @@ impl Net {
                 Output::LeaveChecked(result) => self.nodes[from].leave_check = Some(result),
                 Output::LargeMessagesLost { lasts } => self.nodes[from].stalls_until = Some(self.now.mono + lasts),
                 Output::LargeMessagesArrive => self.nodes[from].stalls_until = None,
-                Output::Twin { .. } => {}
+                Output::Twin { .. } | Output::Outsider { .. } => {}
             }
         }
     }
