@@ -31,6 +31,8 @@
 // | `text.rs` | file parsing, with resource limits |
 // | `load/layer.rs` | one source of values, checked against the table of keys |
 // | `load.rs`, `validate.rs` | merging layers into a `Config`, and checking combinations |
+// | `load/erased.rs` | warnings for protective settings that an empty value has erased |
+// | `masking.rs` | hiding of secrets inside addresses and mistyped input |
 // | `validate/duplicates.rs` | checks for keys, files and ports that are used twice |
 // | `load/expand_env.rs`, `validate/placeholders.rs` | `${NAME}` expansion, and detection of unexpanded placeholders |
 // | `validate/stray_characters.rs`, `validate/lengths.rs` | checks for stray characters and for values that are too long |
@@ -63,6 +65,7 @@ pub mod dskit;
 mod error;
 pub(crate) mod interfaces;
 mod load;
+mod masking;
 pub mod profile;
 pub mod reference;
 mod report;
@@ -106,7 +109,8 @@ pub(crate) const VALUES_FILE: &str = "values.redb";
 section! {
     /// The static configuration of a node. All fields are public, so it can be built in code as well as loaded.
     ///
-    /// `Debug` and `Serialize` mask secrets, so their output cannot be loaded again if a secret is set.
+    /// `Debug` and `Serialize` mask secrets, so their output cannot be loaded again if a secret is set. They also
+    /// mask the credentials in a store's address.
     pub struct Config {
         /// The node's identity and data directory.
         pub node: NodeConfig,
@@ -163,15 +167,20 @@ impl Config {
 
     /// Returns the settings that are valid but probably unintended, such as a loopback address or a seed without a
     /// port. A node reports them as problems with the code `configuration`, and `annulus config check` prints them.
-    /// A node only logs those about empty keys and misnamed variables.
+    /// A node only logs those about keys without a value and misnamed variables. It reports unfinished encryption as a
+    /// notice.
     #[must_use]
     pub fn warnings(&self) -> Vec<ConfigProblem> {
         let mut found = [&self.source_warnings.syntax[..], &self.source_warnings.ignored].concat();
+        // The application may have supplied the value after loading.
+        let erased = self.source_warnings.erased.iter();
+        found.extend(erased.filter(|warning| load::erased::is_lacking(self, &warning.key)).cloned());
         found.extend(validate::addresses::warnings(self));
         found.extend(validate::lengths::problems(self));
         found.extend(validate::stray_characters::warnings(self));
         found.extend(validate::placeholders::warnings(self));
         found.extend(validate::warnings::warnings(self));
+        found.extend(validate::warnings::unfinished_encryption(self));
         found.extend(consul_environment::warning(&self.kv));
         found
     }

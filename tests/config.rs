@@ -3,4 +3,5 @@
 mod certificates;
 mod convert;
 mod loading;
+mod protections;
 mod yaml_files;

@@ -1,5 +1,6 @@
 //! Merges layers into a [`Config`]. In increasing precedence: defaults, presets, files, environment, `--set`.
 
+pub(super) mod erased;
 pub(super) mod expand_env;
 mod ignored;
 pub(super) mod layer;
@@ -13,13 +14,14 @@ use ::config::{FileFormat, Value, ValueKind};
 use serde::de::Error as _;
 use serde::{Deserialize as _, Deserializer, Serialize};
 
+use self::erased::Protections;
 use self::expand_env::Variables;
 use self::layer::{ConfigLayer, CustomStores};
 use super::error::{ConfigError, ConfigProblem, Origin};
 use super::text::{self, FileError};
 use super::validate::{self, duplicates};
 use super::yaml_writer::{self, Line};
-use super::{Config, StoreName, schema};
+use super::{Config, StoreName, masking, schema};
 
 /// Prefix of the environment variables. `__` also separates sections from keys.
 const PREFIX: &str = "ANNULUS__";
@@ -31,13 +33,16 @@ pub(crate) struct SourceWarnings {
     pub(crate) syntax: Vec<ConfigProblem>,
     /// Input that sets nothing. That can be intended, so it does not make a node unhealthy.
     pub(crate) ignored: Vec<ConfigProblem>,
+    /// Protective settings that an empty value has erased.
+    pub(crate) erased: Vec<ConfigProblem>,
 }
 
 /// Loads a [`Config`] from several sources. Created by [`Config::loader`].
 ///
 /// Regardless of call order, the environment overrides files, and `--set` overrides both. A later file or `--set`
 /// overrides an earlier one. Lists are replaced, not appended to. An empty value (`key:`) sets nothing, and causes a
-/// [warning](Config::warnings) if a default applies instead.
+/// [warning](Config::warnings) if a default applies instead. An empty string or list does override, and causes a
+/// warning if it erases a secret or another protective setting.
 ///
 /// Values in the environment and in `--set` are strings. Lists are comma-separated, and rings are addressed by index:
 /// `ANNULUS__RINGS__0__REPLICATION_FACTOR=2` or `--set rings.0.replication_factor=2`.
@@ -167,6 +172,10 @@ impl Loader {
             sources.add_table(Origin::File(path.clone()), &table, custom)?;
             let text = text::decode(&bytes).unwrap_or_default();
             unused.retain(|name| !expand_env::refers_to(&text, name));
+            let marked = self.expand.as_ref().and_then(|variables| variables.mark_empty(&text, erased::MARKER));
+            if let Some(table) = marked.and_then(|text| text::parse(&text, format, &mut Vec::new()).ok()) {
+                sources.protections.record_placeholders(&table);
+            }
         }
         for Variable { name, key, value } in variables(&self.environment)? {
             sources.add(Origin::Environment(name), |origin, mark| {
@@ -183,15 +192,17 @@ impl Loader {
         }
         let mut ignored = ignored::empty_values(&loaded, &sources.empty);
         ignored.extend(unused.iter().filter_map(|name| ignored::misnamed_variable(&loaded, name)));
+        let mut erased = sources.protections.warnings(&loaded);
         let mut problems = validate::problems(&loaded.config);
         if !problems.is_empty() {
             // A warning about an invalid key probably names the cause.
             warnings.append(&mut ignored);
+            warnings.append(&mut erased);
             warnings.retain(|warning| problems.iter().any(|problem| problem.key == warning.key));
             problems.append(&mut warnings);
             return Err(ConfigError::Invalid(problems));
         }
-        loaded.config.source_warnings = SourceWarnings { syntax: warnings, ignored };
+        loaded.config.source_warnings = SourceWarnings { syntax: warnings, ignored, erased };
         let own: Vec<ConfigProblem> =
             self.files.iter().flat_map(|file| duplicates::config_file_conflicts(&loaded.config, file)).collect();
         if own.is_empty() { Ok(loaded) } else { Err(ConfigError::Invalid(own)) }
@@ -235,6 +246,7 @@ struct Sources {
     origins: Vec<Origin>,
     /// The keys that a source lists without a value.
     empty: BTreeMap<String, Origin>,
+    protections: Protections,
     builder: ::config::ConfigBuilder<::config::builder::DefaultState>,
 }
 
@@ -245,6 +257,7 @@ impl Sources {
         make: impl FnOnce(&Origin, &str) -> Result<ConfigLayer, ConfigError>,
     ) -> Result<(), ConfigError> {
         let layer = make(&origin, &self.origins.len().to_string())?;
+        self.protections.record(&layer, &origin);
         self.origins.push(origin);
         self.builder = std::mem::take(&mut self.builder).add_source(layer);
         Ok(())
@@ -264,9 +277,9 @@ impl Sources {
 
     /// Adds one `section.key=value`.
     fn assign(&mut self, origin: Origin, assignment: &str, custom: CustomStores<'_>) -> Result<(), ConfigError> {
-        let bad = || ConfigError::BadSet { argument: assignment.split('=').next().unwrap_or("").to_owned() };
+        let bad = || ConfigError::BadSet { argument: masking::name(assignment.split('=').next().unwrap_or("")) };
         let (key, value) = assignment.split_once('=').filter(|(key, _)| !key.trim().is_empty()).ok_or_else(bad)?;
-        self.add(origin, |origin, mark| ConfigLayer::from_text(key.trim(), value, origin, mark, custom))
+        self.add(origin, |origin, mark| ConfigLayer::from_text(&masking::name(key.trim()), value, origin, mark, custom))
     }
 
     fn merge(&self) -> Result<Loaded, ConfigError> {
@@ -380,7 +393,7 @@ struct Variable {
 fn variables(environment: &[(OsString, OsString)]) -> Result<Vec<Variable>, ConfigError> {
     let mut found = BTreeMap::new();
     for (name, value) in environment {
-        let Some(name) = name.to_str() else { continue };
+        let Some(name) = name.to_str().map(masking::name) else { continue };
         let Some(rest) = name.get(PREFIX.len()..).filter(|_| name.as_bytes().starts_with(PREFIX.as_bytes())) else {
             continue;
         };
@@ -388,9 +401,9 @@ fn variables(environment: &[(OsString, OsString)]) -> Result<Vec<Variable>, Conf
         let Some(value) = value.to_str() else {
             let expected = "a UTF-8 string".to_owned();
             let got = "not UTF-8".to_owned();
-            return Err(ConfigError::WrongType { key, expected, got, origin: Origin::Environment(name.to_owned()) });
+            return Err(ConfigError::WrongType { key, expected, got, origin: Origin::Environment(name) });
         };
-        found.insert(name.to_owned(), Variable { name: name.to_owned(), key, value: value.to_owned() });
+        found.insert(name.clone(), Variable { name, key, value: value.to_owned() });
     }
     Ok(found.into_values().collect())
 }

@@ -20,7 +20,8 @@ use super::{
 ///
 /// The reference shows each field's doc comment verbatim, so write it for operators, without backticks or links, in
 /// under 200 bytes. Rustdoc appends the default. A field without an explicit default uses its type's default.
-/// `#[at_least(1)]` sets a minimum for an integer. `not_settings` adds a private field that has no key.
+/// `#[at_least(1)]` sets a minimum for an integer. `#[debug(function)]` makes `Debug` show the function's result instead
+/// of the value. `not_settings` adds a private field that has no key.
 macro_rules! section {
     (
         $(#[$meta:meta])*
@@ -28,13 +29,14 @@ macro_rules! section {
             $(
                 $(#[doc = $doc:literal])+
                 $(#[at_least($least:literal)])?
+                $(#[debug($debug:path)])?
                 $(#[serde($($serde:tt)+)])?
                 pub $field:ident: $type:ident $(<$inner:ident>)? $(= $default:expr)?,
             )+
         }
         $(not_settings { $(#[$extra_meta:meta])* $extra:ident: $extra_type:ty, })?
     ) => {
-        #[derive(Clone, Debug, PartialEq, ::serde::Serialize, ::serde::Deserialize)]
+        #[derive(Clone, PartialEq, ::serde::Serialize, ::serde::Deserialize)]
         $(#[$meta])*
         #[serde(default, deny_unknown_fields)]
         #[non_exhaustive]
@@ -58,6 +60,15 @@ macro_rules! section {
             pub fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
                 change(&mut self);
                 self
+            }
+        }
+
+        impl ::std::fmt::Debug for $name {
+            fn fmt(&self, f: &mut ::std::fmt::Formatter<'_>) -> ::std::fmt::Result {
+                f.debug_struct(stringify!($name))
+                    $(.field(stringify!($field), &$($debug)?(&self.$field)))+
+                    $(.field(stringify!($extra), &self.$extra))?
+                    .finish()
             }
         }
 

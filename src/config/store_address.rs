@@ -51,6 +51,7 @@ impl StoreAddress {
             return Err("the address has a query or fragment; remove everything from the `?` or `#`".to_owned());
         }
         if text.contains(|c: char| !c.is_ascii_graphic() || "\\\"<>`".contains(c)) {
+            let text = super::masking::value(text);
             return Err(format!("{text:?} is not host:port, because it has a character that is not valid in a URL"));
         }
         let (https, rest) = match text.split_once("://") {

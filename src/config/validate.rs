@@ -11,7 +11,7 @@ pub(super) mod root;
 mod stores;
 pub(super) mod stray_characters;
 mod tls;
-pub(super) mod warnings;
+pub(crate) mod warnings;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -16,6 +16,7 @@ use crate::actors::diagnostics::{no_seeds, notices};
 use crate::actors::gossip::removals::short_window_text;
 use crate::actors::ring::watcher::verdict::{code, earlier_merge};
 use crate::actors::system::System;
+use crate::config::validate::warnings::unfinished_encryption;
 
 /// The codes of the problems that make keys of a partition ring unavailable.
 const PARTITION_FAILURES: [ProblemCode; 2] = [ProblemCode::NoActivePartition, ProblemCode::PartitionWithoutOwner];
@@ -154,6 +155,10 @@ fn notices(system: &System) -> Vec<Notice> {
         let text = "This node is an observer (node.observer). It writes to no store and mirrors nothing.";
         found.push(notices::OBSERVER.with(text));
     }
+    let encryption = unfinished_encryption(&system.config);
+    found.extend(
+        encryption.map(|warning| notices::ENCRYPTION_UNFINISHED.with(format!("{} {}.", warning.key, warning.reason))),
+    );
     let seeds = system.gossip.as_ref().and_then(|gossip| no_seeds::notice(&gossip.shared));
     found.extend(seeds.map(|text| notices::NO_SEEDS.with(text)));
     let merges = system.rings.iter().filter_map(|ring| earlier_merge(&ring.shared));

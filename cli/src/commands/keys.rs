@@ -75,6 +75,8 @@ struct NodeKeys<'a> {
     node: &'a str,
     url: &'a str,
     keys: &'a [KeyStatus],
+    verify_incoming: bool,
+    verify_outgoing: bool,
 }
 
 impl KeysCommand {
@@ -120,6 +122,8 @@ impl KeysCommand {
             node: &response.node,
             url: client.url(),
             keys: &response.keys,
+            verify_incoming: response.verify_incoming,
+            verify_outgoing: response.verify_outgoing,
         });
         output.print(&KeysOutput { nodes: shown.collect() }, || text(&nodes))
     }
@@ -174,8 +178,17 @@ fn text(nodes: &[Node]) -> String {
         }
         for key in &response.keys {
             let yes = |is: bool| if is { "yes" } else { "no" }.to_owned();
-            table.row([cell(&response.node), cell(&key.id), cell(key.bits), yes(key.primary), yes(key.configured)]);
+            let encrypts = key.primary && response.verify_outgoing;
+            table.row([cell(&response.node), cell(&key.id), cell(key.bits), yes(encrypts), yes(key.configured)]);
         }
     }
-    table.into_text()
+    let mut text = table.into_text();
+    for Node { response, .. } in nodes {
+        if !response.keys.is_empty() && !response.verify_incoming {
+            let node = escape(&response.node);
+            text +=
+                &format!("{node} accepts gossip that is not encrypted: see `annulus explain encryption_unfinished`\n");
+        }
+    }
+    text
 }

@@ -252,6 +252,22 @@ fn encrypted_pair() -> (Agent, Agent, String) {
 }
 
 #[test]
+fn the_list_of_keys_shows_unfinished_encryption() {
+    for (outgoing, encrypts) in [(false, "no"), (true, "yes")] {
+        let keyed = format!(
+            "bind_port: 0, encryption_keys: ['MDEyMzQ1Njc4OWFiY2RlZg=='], gossip_verify_incoming: false, \
+             gossip_verify_outgoing: {outgoing}"
+        );
+        let agent = Agent::start(&GOOD.replace("bind_port: 0", &keyed));
+        let text = stdout(&run(&["keys", "list", "--node", &agent.url]));
+        let lines: Vec<&str> = text.lines().collect();
+        assert_eq!(lines[1].split_whitespace().nth(3), Some(encrypts), "{text}");
+        assert!(lines[2].starts_with("n1 accepts gossip that is not encrypted"), "{text}");
+        assert_eq!(agent.json(&["keys", "list"])["nodes"][0]["verify_outgoing"], outgoing);
+    }
+}
+
+#[test]
 fn keys_are_changed_on_all_nodes_or_on_none() {
     let (mut first, second, both) = encrypted_pair();
     let on_both = |arguments: &[&str]| run(&[arguments, &["--node", &both, "--output", "json"]].concat());

@@ -29,6 +29,7 @@ impl NoticeKind {
 pub(super) const ALL: &[NoticeKind] = &[
     DISK_REPLACED,
     DISK_UNCHECKED,
+    ENCRYPTION_UNFINISHED,
     NO_CLUSTER_LABEL,
     NO_SEEDS,
     OBSERVER,
@@ -51,6 +52,13 @@ pub(crate) const DISK_UNCHECKED: NoticeKind = NoticeKind {
     explanation: "The node serves the values on its disk, but too few of the disks that last held them are present, so \
         they may be old.",
     remedy: "Start the other nodes, with their disks. If those are lost, see `export_blocked`.",
+};
+
+pub(crate) const ENCRYPTION_UNFINISHED: NoticeKind = NoticeKind {
+    code: "encryption_unfinished",
+    explanation: "The node has gossip keys, but still accepts gossip that is not encrypted. The keys do not keep any \
+        peer out yet.",
+    remedy: "Complete the [steps that enable encryption](security.md#encrypting-a-running-cluster).",
 };
 
 pub(crate) const NO_CLUSTER_LABEL: NoticeKind = NoticeKind {

@@ -48,6 +48,7 @@ use crate::actors::system::host_name_check;
 use crate::actors::system::watch_check;
 use crate::actors::transport::tls::certificates::Expiries;
 use crate::config::runtime::RuntimeLoader;
+use crate::config::validate::warnings::unfinished_encryption;
 use crate::config::{Config, JSON_PREFIX, StoreKind, StoreName};
 use crate::stores::read_only::ReadOnlyStore;
 use crate::stores::rooted::RootedStore;
@@ -73,6 +74,9 @@ impl System {
         for warning in config.warnings() {
             if config.source_warnings.ignored.contains(&warning) {
                 tracing::warn!(key = warning.key, reason = warning.reason, "part of the configuration is ignored");
+            } else if unfinished_encryption(&config).as_ref() == Some(&warning) {
+                // The verdict has a notice. A problem would degrade the fleet throughout a planned rollout.
+                tracing::warn!(key = warning.key, reason = warning.reason, "gossip encryption is unfinished");
             } else {
                 events.raise(ProblemCode::Configuration, &warning.key, Severity::Warning, warning.reason);
             }

@@ -20,6 +20,7 @@ use super::programs::{CORTEX, Dialect, ONE_TOKEN};
 use super::rings::{Ring, RingKind};
 use super::settings::Settings;
 use super::values::{duration, items, plain};
+use crate::config::masking;
 use crate::config::runtime::RuntimeConfig;
 use crate::config::text::{decode, parse_documents, parse_verbatim};
 
@@ -313,10 +314,10 @@ fn read_ring(settings: &Settings, ring: &Ring) -> Result<(ProcessRing, RingLocat
     Ok((used, RingLocation { server, is_partition_ring, component: ring.component, default_key: ring.key }))
 }
 
-/// Returns Consul's address or etcd's endpoints in a `kvstore` block, in sorted order.
+/// Returns Consul's address or etcd's endpoints in a `kvstore` block, in sorted order and without credentials.
 fn addresses(settings: &Settings, block: &str, store: StoreKind) -> Vec<String> {
     let key = if store == StoreKind::Consul { "consul.host" } else { "etcd.endpoints" };
-    let mut addresses = list(settings, &format!("{block}.{key}"));
+    let mut addresses = masking::values(&list(settings, &format!("{block}.{key}")));
     addresses.sort();
     addresses
 }

@@ -10,6 +10,8 @@ use std::{fmt, fs};
 
 use annulus_core::cold::CollectMap as _;
 
+use crate::config::masking;
+
 /// Maximum number of variables tested when looking for the one that makes a file unparsable.
 const MAX_VARIABLES_TRIED: usize = 100;
 
@@ -58,6 +60,16 @@ impl Variables {
             out.push_str(comment);
         }
         Ok(out)
+    }
+
+    /// Like [`expand`](Self::expand), but replaces each `${NAME}` whose variable is empty with `marker` and the name.
+    /// Returns `None` if the text has no such placeholder.
+    pub(super) fn mark_empty(&self, text: &str, marker: &str) -> Option<String> {
+        let mut marked = text.to_owned();
+        for (name, _) in self.0.iter().filter(|(_, value)| value.trim().is_empty()) {
+            marked = marked.replace(&format!("${{{name}}}"), &format!("{marker}{name}"));
+        }
+        if marked == text { None } else { self.expand(&marked).ok() }
     }
 
     /// Finds the variable whose value makes the text unparsable, and returns a message with its name and line but not
@@ -111,6 +123,7 @@ impl Variables {
             .strip_prefix(":-")
             .or_else(|| rest.strip_prefix(':').filter(|rest| !rest.starts_with(['=', '+', '?'])));
         if name.is_empty() || (otherwise.is_none() && !rest.is_empty()) || inner.contains("${") {
+            let inner = masking::name(inner);
             return Err(format!("`${{{inner}}}`: only ${{NAME}} and ${{NAME:-text}} are expanded"));
         }
         let value = self.0.get(name).map(String::as_str);

@@ -13,7 +13,7 @@ use crate::config::text::yaml::boolean_word;
 use crate::config::text::{TopLevel, hidden};
 use crate::config::units::{ByteSize, parse_duration, split_list, unit_hint};
 use crate::config::validate::placeholders;
-use crate::config::{StoreName, dskit, interfaces, store_names};
+use crate::config::{StoreName, dskit, interfaces, masking, store_names};
 
 /// Upper bound on ring indexes in environment variables and `--set`.
 const MAX_RINGS: usize = 64;
@@ -39,6 +39,11 @@ impl Source for ConfigLayer {
 }
 
 impl ConfigLayer {
+    /// Returns the value of a key outside the lists of rings.
+    pub(super) fn get(&self, key: &str) -> Option<&Value> {
+        self.values.get(key)
+    }
+
     /// Creates a layer from a parsed file. Each value records `mark` as its origin.
     pub(crate) fn from_table(
         table: &TopLevel,
@@ -140,6 +145,10 @@ impl Walk<'_> {
         // As in other programs, `x-…` keys are ignored. Users put YAML anchors there.
         for name in names.into_iter().filter(|name| !name.starts_with("x-")) {
             let Some(value) = table.get(name) else { continue };
+            let name = &masking::name(name);
+            if let Some(error) = self.split_secret(path, name, value, table) {
+                return Err(error);
+            }
             let shown = join(shown, name);
             let path = join(path, name);
             // A quoted "a.b" is a single name, and no valid name contains a dot.
@@ -156,7 +165,7 @@ impl Walk<'_> {
                 match &value.kind {
                     ValueKind::Table(inner) => self.section(&shown, &path, inner, put)?,
                     ValueKind::Nil => {}
-                    _ => return Err(self.wrong_type(&shown, "a section with keys under it", value, false)),
+                    _ => return Err(self.not_a_section(&shown, "a section with keys under it", value)),
                 }
             } else if let (true, Some((section, key))) = (schema::find(&path).is_some(), name.split_once('.')) {
                 // The key is valid but written in dotted form, such as `node.id: x`. A file must use nested sections.
@@ -203,6 +212,34 @@ impl Walk<'_> {
             got: describe(got, secret),
             origin: self.origin.clone(),
         }
+    }
+
+    /// Like [`wrong_type`](Self::wrong_type). A section whose only key lacks the space after its colon is a string.
+    fn not_a_section(&self, key: &str, expected: &str, got: &Value) -> ConfigError {
+        let ValueKind::String(text) = &got.kind else { return self.wrong_type(key, expected, got, false) };
+        let shown = masking::name(&masking::value(text));
+        if shown == *text || hidden::describe_first(text).is_some() || placeholders::placeholder(text) == Some(text) {
+            return self.wrong_type(key, expected, got, false);
+        }
+        self.wrong_type(key, &format!("{expected}, each written as `key: value`"), &Value::new(None, shown), false)
+    }
+
+    /// Returns an error if `name` may be the rest of a secret. Between braces, YAML ends an unquoted value at a comma,
+    /// and reads the rest as a key without a value.
+    fn split_secret(&self, section: &str, name: &str, value: &Value, table: &TopLevel) -> Option<ConfigError> {
+        let path = join(section, name);
+        let is_known = || schema::find(&path).is_some() || schema::is_section(&path) || dskit::instead(&path).is_some();
+        if !matches!(value.kind, ValueKind::Nil) || is_known() {
+            return None;
+        }
+        let keys = table.keys().map(|sibling| join(section, sibling));
+        let secret = keys.filter(|key| schema::find(key).is_some_and(|key| key.kind.is_secret())).min()?;
+        suggest(&path).is_none().then(|| ConfigError::WrongType {
+            key: section.to_owned(),
+            expected: format!("a section of known keys (if `{secret}` contains a comma, put it in quotes)"),
+            got: "a section with an unknown key that has no value".to_owned(),
+            origin: self.origin.clone(),
+        })
     }
 
     fn unknown_key(&self, shown: &str, path: &str) -> ConfigError {
@@ -380,7 +417,7 @@ fn describe(value: &Value, secret: bool) -> String {
                 return format!("a string with {character}");
             }
             let unexpanded = if placeholders::placeholder(text).is_some() { ", an unexpanded placeholder" } else { "" };
-            format!("the string {:?}{unexpanded}", text.chars().take(60).collect::<String>())
+            format!("the string {:?}{unexpanded}", masking::value(text).chars().take(60).collect::<String>())
         }
         ValueKind::Boolean(value) => value.to_string(),
         ValueKind::Float(value) => format!("the number {value:?}"),

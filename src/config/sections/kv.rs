@@ -7,6 +7,7 @@ use std::time::Duration;
 use annulus_core::kv::{StoreKind, StoreName, StoreNames};
 use serde::{Deserialize, Serialize};
 
+use crate::config::masking;
 use crate::config::schema::section;
 use crate::config::store_address::is_https;
 use crate::config::units::{self, ByteSize, Secret};
@@ -153,6 +154,8 @@ section! {
     pub struct ConsulConfig {
         /// Address of Consul's HTTP API, as host:port or a URL. https:// enables TLS, and a URL's path is the prefix
         /// of a reverse proxy. Write unix:///PATH for a Unix socket.
+        #[debug(masking::value)]
+        #[serde(serialize_with = "masking::serialize_value")]
         pub host: String = "localhost:8500".to_owned(),
         /// ACL token sent to Consul.
         pub acl_token: Secret,
@@ -214,7 +217,8 @@ section! {
     pub struct EtcdConfig {
         /// Addresses of the etcd servers, as host:port or URLs. https:// enables TLS for all of them. The client uses
         /// one until it fails, then moves to the next.
-        #[serde(deserialize_with = "units::list")]
+        #[debug(masking::values)]
+        #[serde(deserialize_with = "units::list", serialize_with = "masking::serialize_values")]
         pub endpoints: Vec<String>,
         /// User name for etcd authentication.
         pub username: String,

@@ -8,6 +8,7 @@ use yaml_rust2::scanner::TScalarStyle;
 
 use super::yaml::{self, CORE_TAG};
 use super::{ConfigProblem, MAX_DEPTH, TopLevel, Value, ValueKind};
+use crate::config::masking;
 
 /// Maximum total size of the copies made for anchors and aliases.
 const MAX_COPIED: usize = 64 << 20;
@@ -120,7 +121,7 @@ impl Builder {
             (ValueKind::Table(table), Some(key)) if table.contains_key(&key) => {
                 return Err(format!(
                     "the key `{:.60}` appears twice in one section; remove one",
-                    key.escape_debug().to_string()
+                    masking::name(&key).escape_debug().to_string()
                 ));
             }
             (ValueKind::Table(table), Some(key)) => drop(table.insert(key, Value::new(None, node.kind))),

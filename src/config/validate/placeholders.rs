@@ -4,8 +4,8 @@
 //! node with the same file gets the same name, and the two overwrite each other. Placeholders are therefore rejected.
 //! In tokens and passwords, which may contain anything, and in all settings not listed here, they cause a warning.
 
-use crate::config::Config;
 use crate::config::error::ConfigProblem;
+use crate::config::{Config, masking};
 
 /// The advice for placeholders that Annulus cannot expand.
 const GENERIC_ADVICE: &str = "Annulus does not expand it; set an environment variable";
@@ -64,7 +64,11 @@ fn variable(text: &str, open: char, close: Option<char>) -> Option<&str> {
 pub(crate) fn refusal(key: &str, text: &str) -> Option<String> {
     let found = placeholder(text)?;
     let way = if found.starts_with("${") { EXPAND_ENV_ADVICE } else { GENERIC_ADVICE };
-    Some(format!("contains `{}`: {way} {}", truncate(found), variable_for(key)))
+    // `@NAME@` only resembles credentials.
+    let is_secret = !found.starts_with('@') && !masking::value(text).contains(found);
+    let found =
+        if is_secret { "a placeholder in its credentials".to_owned() } else { format!("`{}`", truncate(found)) };
+    Some(format!("contains {found}: {way} {}", variable_for(key)))
 }
 
 /// Returns the end of the advice about a placeholder. It names the environment variable that sets `key`.

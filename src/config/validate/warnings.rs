@@ -38,6 +38,17 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     if config.runs_gossip() {
         tls(m, &mut warn);
     }
+    // Message ports use these settings without gossip too.
+    let uses_tls = m.tls_enabled && (config.runs_gossip() || cfg!(feature = "messages"));
+    if uses_tls && m.tls_ca_path.is_empty() && m.tls_server_name.is_empty() && !m.tls_insecure_skip_verify {
+        warn(
+            "memberlist.tls_enabled",
+            "is true without tls_ca_path or tls_server_name, so the gossip and message ports admit anyone with a \
+             certificate from a CA that the system trusts, including public CAs; set memberlist.tls_ca_path to the \
+             cluster's own CA, or set memberlist.tls_server_name"
+                .to_owned(),
+        );
+    }
     if config.kv.store == StoreKind::InMemory && !m.join_members.is_empty() {
         warn(
             "memberlist.join_members",
@@ -81,6 +92,22 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
         }
     }
     found
+}
+
+/// Warns if the node has gossip keys, but still accepts gossip that is not encrypted.
+pub(crate) fn unfinished_encryption(config: &Config) -> Option<ConfigProblem> {
+    let m = &config.memberlist;
+    if !config.runs_gossip() || m.encryption_keys.is_empty() || m.gossip_verify_incoming {
+        return None;
+    }
+    let reason = if m.gossip_verify_outgoing {
+        "is false, so a peer without the key can change the ring and the values. Remove this setting once every node \
+         encrypts its gossip"
+    } else {
+        "is false, and so is gossip_verify_outgoing. Gossip is not encrypted, and a peer without the key can join. \
+         Once every node has the key, remove gossip_verify_outgoing on all nodes, and then this setting"
+    };
+    Some(ConfigProblem { key: "memberlist.gossip_verify_incoming".to_owned(), reason: reason.to_owned() })
 }
 
 /// Warns about settings that weaken TLS.
@@ -154,6 +181,7 @@ mod tests {
         let with = |change: fn(&mut MemberlistConfig)| {
             keys(|config| {
                 config.memberlist.tls_enabled = true;
+                config.memberlist.tls_ca_path = "ca.pem".to_owned();
                 change(&mut config.memberlist);
             })
         };

@@ -15,7 +15,7 @@ pub struct KeyStatus {
     pub id: String,
     /// The key length in bits: 128, 192 or 256.
     pub bits: usize,
-    /// Whether this node encrypts with it.
+    /// Whether this node encrypts with it, provided that `memberlist.gossip_verify_outgoing` is on.
     pub primary: bool,
     /// Whether the key is in the node's configuration. Other keys are lost on restart.
     pub configured: bool,
