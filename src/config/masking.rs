@@ -15,17 +15,22 @@ pub(super) fn name(text: &str) -> String {
     }
 }
 
-/// Returns a value without the credentials and the query of a URL, and without anything after the name of a secret
-/// setting. YAML appends a line that is indented too far to the value before it.
+/// Returns a value without the credentials and the query of a URL, and without an [appended secret](appended_secret).
 pub(super) fn value(text: &str) -> String {
+    let text = hide_password(text);
+    let query = text.find('?').map(|at| at + 1);
+    let end = query.into_iter().chain(appended_secret(&text)).min();
+    cut(&text, end.unwrap_or(text.len()))
+}
+
+/// Returns the offset of the secret in a value such as `ring password:SECRET`. YAML appends a line that lacks the space
+/// after its colon to the value before it, if it is indented too far.
+pub(super) fn appended_secret(text: &str) -> Option<usize> {
     let secrets = schema::KEYS.iter().filter(|key| key.kind.is_secret());
     let names = secrets.filter_map(|key| key.path.rsplit('.').next());
-    let starts = names.flat_map(|name| [':', '=', ' '].map(|separator| format!("{name}{separator}")));
-    // Without whitespace before it, `password:2379` is a host and a port.
-    let starts = starts.map(|start| format!(" {start}")).chain(["?".to_owned()]);
-    let text = hide_password(text);
-    let end = starts.filter_map(|start| Some(text.find(&start)? + start.len())).min();
-    cut(&text, end.unwrap_or(text.len()))
+    // Without a space before it, `password:2379` is a host and a port.
+    let starts = names.flat_map(|name| [format!(" {name}:"), format!(" {name}=")]);
+    starts.filter_map(|start| Some(text.find(&start)? + start.len())).min()
 }
 
 /// Replaces the text after `end` with an ellipsis.

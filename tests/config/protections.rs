@@ -152,6 +152,7 @@ fn an_error_about_a_typo_names_the_place_but_not_the_secret() {
         ("memberlist:\n  encryption_keys:hunter2", "encryption_keys:"),
         ("memberlist: { encryption_keys: a,hunter2== }", "memberlist.encryption_keys"),
         ("memberlist: { join_members: ['ring:hunter2@seed:7946'] }", "memberlist.join_members"),
+        ("rings:\n- acl_token:hunter2", "rings[0]"),
         ("http: { advertise: 'http://ring:hunter2@node' }", "http.advertise"),
     ] {
         let (_dir, loader) = file(text);
@@ -163,4 +164,12 @@ fn an_error_about_a_typo_names_the_place_but_not_the_secret() {
         assert_hidden(Config::loader().set(assignment), "kv.consul.acl_token");
     }
     assert_hidden(Config::loader().environment_from([("ANNULUS__KV__ETCD__PASSWORD:hunter2", "")]), "PASSWORD");
+}
+
+#[test]
+fn a_secret_that_yaml_appends_to_another_value_is_warned_of() {
+    let (_dir, loader) = file("memberlist:\n  cluster_label: prod\n    encryption_keys:hunter2");
+    let found = warnings(loader);
+    assert_warns(&found, "memberlist.cluster_label", "neither applied nor hidden");
+    assert!(!format!("{found:?}").contains("hunter2"), "{found:?}");
 }

@@ -183,13 +183,13 @@ impl Walk<'_> {
         let items = match &value.kind {
             ValueKind::Array(items) => items,
             ValueKind::Nil => return Ok(None),
-            _ => return Err(self.wrong_type(list, "a list of rings", value, false)),
+            _ => return Err(self.not_a_section(list, "a list of rings", value)),
         };
         let mut rings = Vec::with_capacity(items.len());
         for (index, item) in items.iter().enumerate() {
             let shown = format!("{list}[{index}]");
             let ValueKind::Table(table) = &item.kind else {
-                return Err(self.wrong_type(&shown, "a ring with keys under it", item, false));
+                return Err(self.not_a_section(&shown, "a ring with keys under it", item));
             };
             let mut ring = Map::new();
             self.section(&shown, &format!("{list}[]"), table, &mut |key, value| {

@@ -8,7 +8,7 @@ use std::net::Ipv6Addr;
 
 use crate::config::consul_key::unprintable;
 use crate::config::error::ConfigProblem;
-use crate::config::{Config, load};
+use crate::config::{Config, load, masking};
 
 const QUOTES: [char; 6] = ['"', '\'', '\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}'];
 
@@ -17,7 +17,11 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     let mut found = Vec::new();
     for (key, text) in load::texts(config) {
         let in_list = key.ends_with(']');
-        if let Some(fault) = in_name(&text, in_list) {
+        if masking::appended_secret(&text).is_some() {
+            let reason = "contains the name and value of a secret setting, which is therefore neither applied nor \
+                          hidden; write that setting as `key: value` on its own line, and replace the secret";
+            found.push(ConfigProblem { key, reason: reason.to_owned() });
+        } else if let Some(fault) = in_name(&text, in_list) {
             let shown: String = text.chars().take(60).collect();
             found.push(ConfigProblem { key, reason: format!("{shown:?} {fault}") });
         }
