@@ -137,7 +137,7 @@ fn modules_import_only_from_lower_layers() {
 const GOSSIP_LAYERS: [&str; 6] = ["state", "merge", "spread", "repair", "durability", "transfer"];
 
 /// The folders of the multi store, in the same order.
-const MIGRATION_LAYERS: [&str; 6] = ["model", "shared", "machines", "gates", "status", "core"];
+const MIGRATION_LAYERS: [&str; 7] = ["model", "shared", "machines", "gates", "status", "core", "procedures"];
 
 #[test]
 fn the_folders_of_the_gossip_store_import_in_one_direction() {

@@ -38,6 +38,7 @@
 //! 4. `gates` and `status`, which only read the machines: whether a flip or rollback is safe, on this node and for the
 //!    fleet, and the migration's status and problems.
 //! 5. `core`: [`MultiCore`] owns the machines, routes inputs to them and runs them in a fixed order.
+//! 6. [`procedures`]: the store requests that carry out each operation and task. The actor supplies the stores.
 //!
 //! # Guarantees
 //! - Every acknowledged δ is always in the primary, the secondary or the outbox. With mirroring on, it eventually
@@ -58,6 +59,7 @@ mod core;
 pub(crate) mod gates;
 mod machines;
 mod model;
+pub mod procedures;
 mod shared;
 mod status;
 #[cfg(test)]

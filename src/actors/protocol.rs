@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use annulus_core::kv::gossip::durability;
 use annulus_core::kv::gossip::transfer::{Envelope, Purpose, Request, Response, Reviewed};
-use annulus_core::kv::{CasFn, CasOutcome, Decide, StoreError, Value};
+use annulus_core::kv::{CasOutcome, StoreError, Value};
+use annulus_core::migration::procedures::operation::UserWrite;
 use annulus_core::migration::{OpId, ParityReport, RuntimeMulti, Side};
 use annulus_core::ring::Desc;
 use annulus_core::swim::{ContactError, LeaveTerms, UnconfirmedLeave, UserBroadcast};
 use annulus_core::wire::compact::Outbound;
 use annulus_core::wire::{Key, Label, StreamMessage};
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::membership::keys::{KeyChangeError, LabelCheck};
 use super::membership::metadata::MetaError;
@@ -271,12 +271,6 @@ message!(DiskTask => ());
 pub(crate) struct RebroadcastOwn;
 message!(RebroadcastOwn => ());
 
-/// A compare-and-swap callback, shared so that the caller can retry if an actor crashes.
-pub(crate) type SharedCas = Arc<Mutex<CasFn>>;
-
-/// Like `SharedCas`, for an asynchronous callback.
-pub(crate) type SharedDecide = Arc<Mutex<Decide>>;
-
 /// Responds once all earlier messages have been merged.
 pub(crate) struct Barrier;
 message!(Barrier => ());
@@ -293,17 +287,6 @@ pub(crate) struct WriteRequest {
     pub(crate) request: UserWrite,
 }
 message!(WriteRequest => Result<CasOutcome, StoreError>);
-
-/// The kind of a write operation.
-#[derive(Clone)]
-pub(crate) enum UserWrite {
-    /// A compare-and-swap with one of the node's own callbacks.
-    Cas(SharedCas),
-    /// A compare-and-swap with a callback that runs in the caller's task.
-    Decide(SharedDecide),
-    Join(Value),
-    Delete,
-}
 
 /// The delta that an operation is about to write, sent before a store can acknowledge it.
 pub(crate) struct WriteIntent {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::kv::{StoreError, StoreKind, StoreName};
+use annulus_core::migration::procedures::Host as _;
 use annulus_core::migration::{Progress, Side};
 use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};

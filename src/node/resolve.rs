@@ -5,12 +5,12 @@ use std::time::Duration;
 use annulus_core::kv::codec::Scope;
 use annulus_core::kv::{StoreError, StoreKind, StoreName, Value};
 use annulus_core::migration::Side;
+use annulus_core::migration::procedures::overwrite;
 use annulus_core::migration::values::{Difference, Overwrite, is_membership};
 use serde::{Deserialize, Serialize};
 
 use super::Node;
 use crate::actors::gossip::catch_up::Keys;
-use crate::actors::migration::mirror::overwrite;
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::protocol::Resolved;
 use crate::task;
@@ -220,5 +220,5 @@ pub(super) async fn write(
     if store.name() == StoreKind::Memberlist && side == shared.views.borrow().primary {
         overwrite = overwrite.by_tombstones(shared.env.now());
     }
-    overwrite::run(&*store, key, &overwrite, &shared.env).await
+    overwrite::run(shared, side, key, &overwrite).await
 }

@@ -1,22 +1,17 @@
 //! The mirror actor, which drives the `migration` core. There is one per multi store.
 //!
 //! The core decides which store an operation runs on, which writes are mirrored, and when a flip may happen. This actor
-//! holds the CAS callbacks, runs the operations and publishes the view that readers follow. Application callbacks
-//! execute in their callers' tasks.
+//! holds the CAS callbacks, runs the core's procedures on the stores and publishes the view that readers follow.
+//! Application callbacks execute in their callers' tasks.
 
 mod admission;
 pub(crate) mod evidence;
 pub(crate) mod history;
-mod listing;
+mod host;
 mod log;
-mod merge;
-mod operation;
-pub(crate) mod overwrite;
 pub(crate) mod progress;
-mod removal;
 mod revisions;
 pub(crate) mod shared;
-mod task;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,13 +22,16 @@ use actix::{
     Actor, ActorFutureExt, AsyncContext, Context, Handler, MessageResult, SpawnHandle, Supervised, WrapFuture,
 };
 use annulus_core::kv::{CasOutcome, StoreError, Value};
+use annulus_core::migration::procedures::operation::{
+    self, Attempt, Finished, SharedDecide, UserWrite, intended_delta,
+};
+use annulus_core::migration::procedures::task;
 use annulus_core::migration::{
-    Input, MigrationEvent, MultiConfig, MultiCore, OpId, OpKind, OpOutcome, Output, Side, Task, TaskId,
+    Input, MigrationEvent, MultiConfig, MultiCore, OpId, OpOutcome, Output, Side, Task, TaskId,
 };
 use tokio::sync::oneshot;
 
 use self::log::Log;
-use self::operation::{Effect, intended_delta};
 use self::shared::MirrorShared;
 use crate::actors::diagnostics::events::NodeEvent;
 use crate::actors::diagnostics::problem_code::{ProblemCode, migration_code};
@@ -41,7 +39,7 @@ use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::members::Members;
 use crate::actors::protocol::{
     CompareStores, CompleteRead, Delivered, Drain, GuidedSettings, ParityResult, PlanDeparture, ReserveRequests,
-    Resolved, RestoreNow, RuntimeReloaded, SharedDecide, UserWrite, WriteIntent, WriteRequest, drillable,
+    Resolved, RestoreNow, RuntimeReloaded, WriteIntent, WriteRequest, drillable,
 };
 use crate::actors::supervision::ask::{Deferred, PendingReplies, deferred};
 use crate::actors::supervision::timer::CoreTimer;
@@ -248,19 +246,17 @@ impl Mirror {
         let request = pending.request.clone();
         let Some(side) = side else { return self.run_on_last(id, request, base, ctx) };
         let shared = self.shared.clone();
-        let intents = ctx.address().recipient();
-        let target = key.clone();
-        let is_split = self.core.view().mirror_enabled && !self.core.fleet_reads(shared.config.name(side));
-        let work = async move { operation::run((id, request), &shared, side, &target, is_split, intents).await };
-        let run = ctx.spawn(work.into_actor(self).map(move |result, this, ctx| {
-            if let Ok(Effect::RemovedAbsent(tombstones)) = &result {
-                this.input(Input::Amended { key, side, delta: tombstones.clone() }, ctx);
-            }
-            let effect = result.as_ref().map_err(Clone::clone).map(Effect::for_core);
+        let mirror = ctx.address();
+        let intend = move |delta| mirror.do_send(WriteIntent { id, delta });
+        let attempt = Attempt { id, side, key, request, is_split: self.core.is_split(side) };
+        let work = async move { operation::run(&*shared, attempt, intend).await };
+        let run = ctx.spawn(work.into_actor(self).map(move |Finished { outcome, inputs }, this, ctx| {
             if let Some(pending) = this.pending.get_mut(&id) {
-                pending.last = Some(result.map(Effect::outcome));
+                pending.last = Some(outcome);
             }
-            this.input(Input::OpDone { id, side, result: effect }, ctx);
+            for input in inputs {
+                this.input(input, ctx);
+            }
         }));
         self.set_run(id, run, ctx);
     }
@@ -308,7 +304,7 @@ impl Mirror {
     fn task(&mut self, id: TaskId, side: Side, task: Task, ctx: &mut Context<Self>) {
         let shared = self.shared.clone();
         let limit = self.core.timeout_of(id);
-        let work = async move { task::run(task, &shared, side, limit).await };
+        let work = async move { task::run(task, &*shared, side, limit).await };
         ctx.spawn(work.into_actor(self).map(move |result, this, ctx| {
             this.input(Input::TaskDone { id, result }, ctx);
         }));
@@ -378,11 +374,7 @@ impl Handler<WriteRequest> for Mirror {
 
     fn handle(&mut self, WriteRequest { key, request }: WriteRequest, ctx: &mut Self::Context) -> Self::Result {
         let id = OpId(self.shared.next_op.fetch_add(1, Ordering::Relaxed));
-        let kind = match &request {
-            UserWrite::Cas(_) | UserWrite::Decide(_) => OpKind::Cas,
-            UserWrite::Join(delta) => OpKind::Join(delta.clone()),
-            UserWrite::Delete => OpKind::Delete,
-        };
+        let kind = request.kind();
         let (reply, answer) = deferred();
         self.pending.insert(id, Pending { key: key.clone(), request, reply, last: None, run: None });
         self.input(Input::Op { id, key, kind }, ctx);

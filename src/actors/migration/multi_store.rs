@@ -8,6 +8,8 @@ use actix::{Actor, Addr, Context, Handler, Recipient};
 use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Decide, Entry, KeyChange, Store, StoreError, StoreKind, Value, ValueSize, Watch,
 };
+use annulus_core::migration::procedures::Host as _;
+use annulus_core::migration::procedures::operation::UserWrite;
 use annulus_core::migration::{CatchUp, Corrections, MonotonicWatch, Side, View};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -15,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::mirror::shared::MirrorShared;
 use crate::actors::gossip::catch_up::Keys;
-use crate::actors::protocol::{CompleteRead, Delivered, UserWrite, WriteRequest};
+use crate::actors::protocol::{CompleteRead, Delivered, WriteRequest};
 use crate::actors::supervision::ask::ask;
 use crate::task::watch;
 

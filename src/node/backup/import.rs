@@ -17,12 +17,12 @@ use annulus_core::kv::codec::Scope;
 use annulus_core::kv::raw::RawValue;
 use annulus_core::kv::{CasAction, CasOutcome, LwwMap, Store, StoreError, Value, ValueSize, undecodable};
 use annulus_core::migration::Side;
+use annulus_core::migration::procedures::overwrite::ATTEMPTS;
 use annulus_core::migration::values::Difference;
 use serde::{Deserialize, Serialize};
 
 use self::capacity::Growth;
 use super::{BackupFailure, Stores};
-use crate::actors::migration::mirror::overwrite::ATTEMPTS;
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::protocol::{Resolved, TransferOrder};
 use crate::node::{Node, resolve};

@@ -2,9 +2,10 @@
 
 use super::MultiCore;
 use crate::clock::Now;
-use crate::kv::{StoreName, Value};
+use crate::kv::Value;
 use crate::migration::gates::facts::Facts;
 use crate::migration::model::comparison::ParityReport;
+use crate::migration::model::config::side::Side;
 use crate::migration::model::coverage::Admission;
 use crate::migration::model::problem::MigrationProblem;
 use crate::migration::model::status::{Gate, MigrationStatus, Rollback};
@@ -71,10 +72,10 @@ impl MultiCore {
         self.facts().departure(node, stored, now)
     }
 
-    /// Returns whether this node, and every other one that it knows from the record, reads `store`.
+    /// Returns whether writes are mirrored, and this node or one that it knows from the record does not read `side`.
     #[must_use]
-    pub fn fleet_reads(&self, store: StoreName) -> bool {
-        self.shared.fleet_reads(store)
+    pub fn is_split(&self, side: Side) -> bool {
+        self.shared.durable.mirror && !self.shared.fleet_reads(self.shared.config.name(side))
     }
 
     /// Returns the number of keys with writes queued for a store.

@@ -134,6 +134,12 @@ impl MultiConfig {
         }
     }
 
+    /// Returns whether the store on `side` is gossip.
+    #[must_use]
+    pub fn is_gossip(&self, side: Side) -> bool {
+        self.name(side) == StoreKind::Memberlist
+    }
+
     /// Returns the table that translates the `StoreKind`s in released types.
     #[must_use]
     pub fn names(&self) -> StoreNames {

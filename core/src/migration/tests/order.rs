@@ -1,10 +1,12 @@
 //! Checks the [rules for order](crate::migration::order) on three nodes that flip back and forth.
 //!
-//! One client changes one key through any node, and waits for each response. The nodes run real cores and real gossip
-//! stores. Every request and every broadcast takes its own random time.
+//! One client changes one key through any node, and waits for each response. The nodes run the real cores, procedures
+//! and gossip stores. Every request and every broadcast takes its own random time.
 
-mod actor;
 mod fleet;
+mod races;
+mod storage;
+mod world;
 
 use std::collections::BTreeMap;
 
@@ -57,33 +59,6 @@ fn the_later_of_two_plain_changes_wins_in_both_stores() {
             run(seed, second, None).unwrap_or_else(|fault| panic!("with {second}, {fault}"));
         }
     }
-}
-
-/// In these seeds, a late write is covered by a newer version when its writer checks it.
-#[test]
-fn a_late_write_is_retracted_although_a_newer_version_covered_it() {
-    assert_eq!(run(174, StoreKind::Etcd, None), Ok(()));
-    assert_eq!(run(2782, StoreKind::Memberlist, None), Ok(()));
-}
-
-#[test]
-fn a_late_write_is_retracted_although_the_delete_saw_its_tombstone() {
-    assert_eq!(run(16637, StoreKind::Etcd, None), Ok(()));
-}
-
-#[test]
-fn a_key_that_a_late_write_and_its_removal_left_empty_is_deleted() {
-    assert_eq!(run(54006, StoreKind::Memberlist, None), Ok(()));
-}
-
-#[test]
-fn a_mirrored_delete_of_a_deleted_key_keeps_its_time() {
-    assert_eq!(run(48934, StoreKind::Memberlist, None), Ok(()));
-}
-
-#[test]
-fn a_mirrored_write_that_was_removed_meanwhile_takes_no_other_entries_along() {
-    assert_eq!(run(62430, StoreKind::Memberlist, None), Ok(()));
 }
 
 #[test]

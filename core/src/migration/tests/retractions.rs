@@ -176,6 +176,35 @@ fn a_write_that_the_primary_keeps_is_mirrored_again_with_a_later_stamp() {
 }
 
 #[test]
+fn a_write_that_gossip_discards_before_its_delivery_is_removed_although_a_newer_version_may_cover_it() {
+    let mut node = node(StoreKind::Memberlist, StoreKind::Consul);
+    let written = set(&node);
+    write(&mut node, &written);
+    let delivery = node.tasks()[0].0;
+    discard(&mut node, written);
+    node.task_done(delivery, Ok(TaskResult::Created));
+    assert!(node.tasks().iter().any(|task| matches!(task, (_, Side::B, Task::Remove { .. }))), "{:?}", node.out);
+}
+
+#[test]
+fn a_retracted_write_is_also_retracted_from_the_primary_because_it_may_have_covered_an_older_version() {
+    let mut node = node(StoreKind::Consul, StoreKind::Etcd);
+    let written = set(&node);
+    write(&mut node, &written);
+    node.task_done(node.tasks()[0].0, Ok(TaskResult::Created));
+    node.task_done(started(&node).unwrap(), Ok(TaskResult::Removed(written)));
+    assert!(matches!(node.tasks()[..], [(_, Side::A, Task::Retract { .. })]), "{:?}", node.out);
+}
+
+#[test]
+fn a_discarded_removal_is_retracted_because_it_may_have_left_an_empty_key() {
+    let mut node = node(StoreKind::Memberlist, StoreKind::Consul);
+    let removal = removal(&node);
+    discard(&mut node, removal);
+    assert!(started(&node).is_some());
+}
+
+#[test]
 fn a_mirrored_delete_spares_imports_and_later_writes() {
     let mut node = node(StoreKind::Consul, StoreKind::Etcd);
     let mut found = LwwSet::new();

@@ -8,6 +8,7 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use annulus_core::kv::beacons::BEACONS_KEY;
 use annulus_core::kv::gossip::durability::Primary;
 use annulus_core::kv::{StoreError, StoreKind};
+use annulus_core::migration::procedures::Host as _;
 use annulus_core::migration::{Input, Peer, Side, TableKey};
 use annulus_core::swim::Mirroring;
 
@@ -75,7 +76,7 @@ impl MirrorShared {
     pub(crate) async fn unmirrored_keys(&self, side: Side) -> Result<Vec<String>, StoreError> {
         let Some(prefix) = &self.config.shared_prefix else { return Ok(Vec::new()) };
         let store = self.side(side);
-        Ok(self.unmirrored(self.within_timeout(side, store.list_latest(prefix)).await?))
+        Ok(self.unmirrored(self.within(side, self.config.request_timeout(), store.list_latest(prefix)).await?))
     }
 
     /// Removes the keys that the migration accounts for. These include the shard tables of this node's rings: their

@@ -11,7 +11,7 @@ impl Handler<WriteRevised> for Mirror {
 
     fn handle(&mut self, revision: WriteRevised, ctx: &mut Self::Context) {
         let (WriteRevised::Discarded { key, .. } | WriteRevised::Amended { key, .. }) = &revision;
-        let gossip = [Side::A, Side::B].into_iter().find(|side| self.shared.is_gossip(*side));
+        let gossip = [Side::A, Side::B].into_iter().find(|side| self.shared.config.is_gossip(*side));
         let Some(side) = gossip.filter(|_| self.shared.codecs.is_mirrored(key)) else { return };
         let input = match revision {
             WriteRevised::Discarded { key, change, removed_at, is_delete } => {

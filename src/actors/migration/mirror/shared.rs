@@ -2,10 +2,11 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use actix::{Recipient, WeakRecipient};
-use annulus_core::kv::{Codecs, SharedStore, StoreError, StoreKind, Value};
+use annulus_core::kv::{Codecs, SharedStore, StoreError, Value};
+use annulus_core::migration::procedures::{Host as _, requests};
 use annulus_core::migration::{
     Admission, Corrections, Durable, MigrationStatus, MultiConfig, MultiCore, Progress, Side, View,
 };
@@ -39,7 +40,7 @@ pub(crate) struct MirrorShared {
     /// The gossip store, if it is one of the sides.
     pub(crate) gossip: Option<Arc<GossipShared>>,
     /// Writes to the gossip store. `None` on an observer.
-    gossip_writer: Option<Arc<GossipClient>>,
+    pub(super) gossip_writer: Option<Arc<GossipClient>>,
     pub(crate) views: watch::Sender<View>,
     /// The time of the last flip.
     pub(crate) flipped_at: Mutex<Option<Instant>>,
@@ -114,61 +115,14 @@ impl MirrorShared {
         })
     }
 
-    /// Reads a key as a write would see it. A key that the store cannot hold is absent.
+    /// See [`requests::read`].
     pub(crate) async fn read(&self, side: Side, key: &str) -> Result<Option<Value>, StoreError> {
-        let store = self.side(side);
-        if store.refuses_key(key).is_some() {
-            return Ok(None);
-        }
-        Ok(store.get_latest(key).await?.map(|entry| entry.value))
+        requests::read(self.store(side), key).await
     }
 
-    /// Returns whether `key` marks a folder in the store `side`. Such a key reads as absent, but can be deleted.
+    /// See [`requests::has_folder`].
     pub(crate) async fn has_folder(&self, side: Side, key: &str) -> Result<bool, StoreError> {
-        let store = self.side(side);
-        if !key.ends_with('/') || store.name() == StoreKind::Memberlist || store.refuses_key(key).is_some() {
-            return Ok(false);
-        }
-        Ok(store.get_bytes(key).await?.is_some_and(|bytes| bytes.is_empty()))
-    }
-
-    /// Like [`Self::read`] for as many keys as the store reads in one request, within the mirror timeout.
-    pub(crate) async fn read_many(
-        &self,
-        side: Side,
-        keys: &[Arc<str>],
-    ) -> Result<Vec<Result<Option<Value>, StoreError>>, StoreError> {
-        let store = self.side(side);
-        let storable: Vec<_> = keys.iter().filter(|key| store.refuses_key(key).is_none()).cloned().collect();
-        let entries = self.within_timeout(side, store.get_many(&storable)).await?;
-
-        let mut found = storable.iter().zip(entries).peekable();
-        let value_of = |key: &Arc<str>| match found.next_if(|(read, _)| *read == key) {
-            Some((_, entry)) => Ok(entry?.map(|entry| entry.value)),
-            None => Ok(None),
-        };
-        Ok(keys.iter().map(value_of).collect())
-    }
-
-    /// Runs `work` on the store `side` within the mirror timeout.
-    pub(super) async fn within_timeout<T>(
-        &self,
-        side: Side,
-        work: impl Future<Output = Result<T, StoreError>>,
-    ) -> Result<T, StoreError> {
-        self.within(side, self.config.request_timeout(), work).await
-    }
-
-    /// Runs `work` on the store `side` within `limit`.
-    pub(crate) async fn within<T>(
-        &self,
-        side: Side,
-        limit: Duration,
-        work: impl Future<Output = Result<T, StoreError>>,
-    ) -> Result<T, StoreError> {
-        tokio::time::timeout(limit, work)
-            .await
-            .unwrap_or_else(|_| Err(StoreError::timeout(self.config.name(side), limit)))
+        requests::has_folder(self.store(side), key).await
     }
 
     /// Waits until `kv.multi.request_rate` allows this many background requests to the store `side`.
@@ -177,32 +131,6 @@ impl MirrorShared {
         if let Ok(at) = budget.send(ReserveRequests { side, requests }).await {
             tokio::time::sleep(at.saturating_duration_since(self.env.instant())).await;
         }
-    }
-
-    /// Fails if `side` is gossip and a write of `key` would wait for its catch-up. A timeout would count as an outage of
-    /// the whole store, and hold back the mirrored heartbeats.
-    pub(super) fn check_caught_up(&self, side: Side, key: &str) -> Result<(), StoreError> {
-        let gossip = self.gossip.as_ref().filter(|_| self.is_gossip(side));
-        if gossip.is_some_and(|gossip| gossip.catch_up.is_far_behind(key)) {
-            return Err(StoreError::Aborted(format!("gossip is still catching up on {key:?}")));
-        }
-        Ok(())
-    }
-
-    /// Returns the writer of the store `side`, if that is gossip and orders the mirrored changes of `key` by their
-    /// original times. `sample` is any value of the key.
-    pub(super) fn ordering_gossip(&self, side: Side, key: &str, sample: Option<&Value>) -> Option<&GossipClient> {
-        let gossip = self.gossip.as_ref().filter(|_| self.is_gossip(side))?;
-        self.gossip_writer.as_deref().filter(|_| gossip.read(|store| store.orders_mirrored(key, sample)))
-    }
-
-    pub(super) fn is_gossip(&self, side: Side) -> bool {
-        self.config.name(side) == StoreKind::Memberlist
-    }
-
-    /// Like [`Self::read`], within a third of the mirror timeout, which leaves time for the write that depends on it.
-    pub(super) async fn peek(&self, side: Side, key: &str) -> Result<Option<Value>, StoreError> {
-        self.within(side, self.config.request_timeout() / 3, self.read(side, key)).await
     }
 
     pub(crate) fn side(&self, side: Side) -> SharedStore {

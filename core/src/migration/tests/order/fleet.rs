@@ -1,64 +1,35 @@
-//! The nodes and stores of the simulation, and its scheduler.
+//! The nodes of the simulation, and its scheduler.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use rand::{RngExt as _, SeedableRng as _};
 
-use super::actor::Actor;
+use super::storage::FakeHost;
+use super::world::{KEY, Map, NODES, Report, World};
 use crate::clock::Now;
-use crate::kv::gossip::{self, GossipConfig, GossipStore};
-use crate::kv::{Codecs, LwwMap, StoreKind, Value};
+use crate::kv::gossip;
+use crate::kv::{CasAction, StoreKind, Value};
 use crate::migration::order::OrderRule;
+use crate::migration::procedures::operation::{self, Attempt, UserWrite};
+use crate::migration::procedures::task;
 use crate::migration::shared::policy::Policy;
-use crate::migration::tests::stores::Central;
 use crate::migration::tests::world::{millis, secs, to};
-use crate::migration::{Input, MultiConfig, MultiCore, OpId, OpKind, OpOutcome, Output, Side};
+use crate::migration::{Input, MultiConfig, MultiCore, OpId, OpOutcome, Output, Side, Task, TaskId};
 
-pub(super) const KEY: &str = "app/key";
-const NODES: usize = 3;
-
-pub(super) type Map = LwwMap<u8>;
+/// An operation gives up on a slow read of the other store, so either outcome must be safe.
+const OPERATION_TIMEOUT_RATE: f64 = 0.25;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change {
     Put(&'static str, u8),
     Remove(&'static str),
     Delete,
-}
-
-/// The state that the running requests share.
-pub(super) struct State {
-    pub(super) now: Now,
-    pub(super) central: [Central<Value>; 2],
-    pub(super) keeps_tombstones: bool,
-    /// Each node's copy, if side B is gossip.
-    pub(super) gossip: Vec<GossipStore>,
-    /// Results for the nodes' cores.
-    pub(super) inputs: Vec<(usize, Input)>,
-    /// The log, for failures.
-    pub(super) log: Vec<String>,
-    rng: SmallRng,
-    /// When the request that was polled last can continue.
-    wakes_at: Instant,
-}
-
-/// Waits for a random time, which is often long enough for several other requests.
-pub(super) async fn travel(state: &RefCell<State>) {
-    {
-        let mut state = state.borrow_mut();
-        let longest = [300, 300, 3000, 60_000][state.rng.random_range(0..4)];
-        state.wakes_at = state.now.mono + Duration::from_micros(state.rng.random_range(10..longest));
-    }
-    let mut has_waited = false;
-    std::future::poll_fn(|_| if std::mem::replace(&mut has_waited, true) { Poll::Ready(()) } else { Poll::Pending })
-        .await;
 }
 
 #[derive(Debug)]
@@ -73,153 +44,158 @@ impl Policy for Without {
 type Request = Pin<Box<dyn Future<Output = ()>>>;
 
 pub(super) struct Fleet {
-    state: Rc<RefCell<State>>,
+    world: Arc<World>,
     cores: Vec<MultiCore>,
-    second: StoreKind,
     /// The running requests, by the time at which they continue and by number.
     requests: BTreeMap<(Instant, u64), Request>,
     last_number: u64,
     /// The client's unanswered change.
-    change: Option<Change>,
+    unanswered: Option<UserWrite>,
 }
 
 impl Fleet {
     pub(super) fn new(seed: u64, second: StoreKind, without: Option<OrderRule>) -> Self {
-        let now = Now { unix: secs(1_800_000_000), ..Now::read() };
-        let mut rng = SmallRng::seed_from_u64(seed);
-        let codecs = Arc::new(Codecs::default());
-        codecs.register("app/", Arc::new(Map::codec()));
-        let copies = if second == StoreKind::Memberlist { NODES } else { 0 };
-        let state = State {
-            now,
-            central: [Central::new(1), Central::new(1)],
-            keeps_tombstones: rng.random(),
-            gossip: (0..copies).map(|_| GossipStore::new(GossipConfig::default(), codecs.clone())).collect(),
-            inputs: Vec::new(),
-            log: Vec::new(),
-            rng,
-            wakes_at: now.mono,
-        };
-        // Without prefixes, no backfill or repair can hide a difference.
-        let config = MultiConfig {
-            secondary: second.into(),
-            mirror_enabled: true,
-            prefixes: Vec::new(),
-            ..MultiConfig::default()
-        };
-        let core = |_| {
-            let mut core = MultiCore::new(config.clone(), now);
+        let world = World::new(seed, second);
+        let core = |node| {
+            let config = MultiConfig { own: format!("n{node}"), ..world.config.clone() };
+            let mut core = MultiCore::new(config, world.now());
             core.shared.policy = Arc::new(Without(without));
             core
         };
         let cores = (0..NODES).map(core).collect();
-        Self {
-            state: Rc::new(RefCell::new(state)),
-            cores,
-            second,
-            requests: BTreeMap::new(),
-            last_number: 0,
-            change: None,
-        }
+        let mut fleet = Self { world, cores, requests: BTreeMap::new(), last_number: 0, unanswered: None };
+        // A flip follows the start of mirroring, by which time every node has its report in the record.
+        fleet.wait(Duration::ZERO);
+        fleet.settle();
+        fleet
     }
 
     pub(super) fn random<T>(&self, draw: impl FnOnce(&mut SmallRng) -> T) -> T {
-        draw(&mut self.state.borrow_mut().rng)
+        self.world.random(draw)
     }
 
     /// Starts a flip or a rollback of one node.
     pub(super) fn flip_any(&mut self) {
         let node = self.random(|rng| rng.random_range(0..NODES));
-        let store = if self.cores[node].view().primary == Side::A { self.second } else { StoreKind::Consul };
+        let store = self.world.config.kind(self.cores[node].view().primary.other());
         self.input(node, Input::RuntimeLoaded(to(store)));
     }
 
     /// Makes a change through any node, and runs until its response has reached the client.
     pub(super) fn request(&mut self, change: Change) {
         let node = self.random(|rng| rng.random_range(0..NODES));
-        let kind = if matches!(change, Change::Delete) { OpKind::Delete } else { OpKind::Cas };
-        self.state.borrow_mut().log.push(format!("CLIENT {change:?} through n{node}"));
-        self.change = Some(change);
+        let write = match change {
+            Change::Put(name, number) => self.edit(move |map, now| map.insert(now, name, number)),
+            Change::Remove(name) => self.edit(move |map, now| _ = map.remove(now, name)),
+            Change::Delete => UserWrite::Delete,
+        };
+        let kind = write.kind();
+        self.world.note(format!("CLIENT {change:?} through n{node}"));
+        self.unanswered = Some(write);
         self.last_number += 1;
         self.input(node, Input::Op { id: OpId(self.last_number), key: KEY.into(), kind });
-        while self.change.is_some() {
+        let deadline = self.world.now().mono + secs(10);
+        while self.unanswered.is_some() {
+            assert!(self.world.now().mono < deadline, "an operation hangs\n{}", self.log());
             self.step();
         }
-        let mut state = self.state.borrow_mut();
-        state.now = state.now + Duration::from_micros(5);
+        self.world.advance(Duration::from_micros(5));
+    }
+
+    fn edit(&self, edit: impl Fn(&mut Map, Now) + Send + 'static) -> UserWrite {
+        let world = self.world.clone();
+        let callback = move |found: Option<&Value>| {
+            let mut map = found.map(|found| found.downcast_ref::<Map>().unwrap().clone()).unwrap_or_default();
+            edit(&mut map, world.now());
+            CasAction::Write(Value::new(map))
+        };
+        UserWrite::Cas(Arc::new(Mutex::new(Box::new(callback))))
     }
 
     /// Runs until no request is left, and then for the longest retry delay.
     pub(super) fn settle(&mut self) {
         for _ in 0..2 {
-            while !self.requests.is_empty() {
-                self.step();
-            }
-            let later = self.state.borrow().now + millis(500);
-            self.state.borrow_mut().now = later;
-            (0..NODES).for_each(|node| self.input(node, Input::Tick));
+            self.finish_requests();
+            self.wait(millis(500));
         }
-        assert!(self.cores.iter().all(|core| core.outbox_len() == 0));
+        assert!(self.cores.iter().all(|core| core.outbox_len() == 0), "{}", self.log());
+        self.finish_requests();
+    }
+
+    /// Lets time pass at once. No request may be running.
+    pub(super) fn wait(&mut self, time: Duration) {
+        self.world.advance(time);
+        (0..NODES).for_each(|node| self.input(node, Input::Tick));
     }
 
     /// Returns the entries in each central store and in each node's copy of gossip.
     pub(super) fn copies(&self) -> Vec<(String, Option<BTreeMap<String, u8>>)> {
-        let state = self.state.borrow();
-        let servers = if state.gossip.is_empty() { 2 } else { 1 };
-        let central = (0..servers).map(|side| (format!("store {side}"), state.central[side].keys.get(KEY).cloned()));
+        let World { central, gossip, .. } = &*self.world;
+        let servers = if gossip.is_empty() { 2 } else { 1 };
+        let central = (0..servers).map(|side| (format!("store {side}"), central.lock()[side].keys.get(KEY).cloned()));
         let gossip =
-            state.gossip.iter().zip(0..).map(|(copy, n)| (format!("n{n}"), copy.get(KEY).map(|one| one.value)));
+            gossip.iter().zip(0..).map(|(copy, n)| (format!("n{n}"), copy.lock().get(KEY).map(|one| one.value)));
         let entries =
             |value: Value| value.downcast_ref::<Map>().unwrap().iter().map(|(name, n)| (name.to_owned(), *n)).collect();
         central.chain(gossip).map(|(copy, value)| (copy, value.map(entries))).collect()
     }
 
     pub(super) fn log(&self) -> String {
-        self.state.borrow().log.join("\n")
+        self.world.log.lock().join("\n")
+    }
+
+    fn finish_requests(&mut self) {
+        while !self.requests.is_empty() {
+            self.step();
+        }
     }
 
     fn step(&mut self) {
-        let ((at, number), mut request) = self.requests.pop_first().expect("an operation hangs");
-        let now = self.state.borrow().now;
-        self.state.borrow_mut().now = now + at.saturating_duration_since(now.mono).max(Duration::from_micros(1));
+        let Some(((at, number), mut request)) = self.requests.pop_first() else {
+            return self.wait_for_timer();
+        };
+        self.world.advance(at.saturating_duration_since(self.world.now().mono).max(Duration::from_micros(1)));
         if request.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
-            self.requests.insert((self.state.borrow().wakes_at, number), request);
+            self.requests.insert((*self.world.wakes_at.lock(), number), request);
         }
 
-        let copies = self.state.borrow().gossip.len();
-        (0..copies).for_each(|node| self.spread(node));
-        let inputs = std::mem::take(&mut self.state.borrow_mut().inputs);
-        for (node, input) in inputs {
+        (0..self.world.gossip.len()).for_each(|node| self.spread(node));
+        let reports = std::mem::take(&mut *self.world.reports.lock());
+        for Report { node, input } in reports {
             self.input(node, input);
         }
     }
 
+    /// Runs the next timer of any core, because an operation waits although no request is running.
+    fn wait_for_timer(&mut self) {
+        let due = self.cores.iter().filter_map(MultiCore::next_deadline).min().expect("an operation hangs");
+        self.wait(due.saturating_duration_since(self.world.now().mono));
+    }
+
     fn spawn(&mut self, request: impl Future<Output = ()> + 'static) {
         self.last_number += 1;
-        self.requests.insert((self.state.borrow().now.mono, self.last_number), Box::pin(request));
+        self.requests.insert((self.world.now().mono, self.last_number), Box::pin(request));
     }
 
     /// Sends the broadcasts of a node's copy of gossip, and passes its reports to the core.
     fn spread(&mut self, node: usize) {
-        let outputs: Vec<_> = std::iter::from_fn(|| self.state.borrow_mut().gossip[node].poll_output()).collect();
+        let outputs: Vec<_> = std::iter::from_fn(|| self.world.gossip[node].lock().poll_output()).collect();
         for output in outputs {
             match output {
                 gossip::Output::Broadcast(broadcast) => {
                     for peer in (0..NODES).filter(|peer| *peer != node) {
-                        let state = self.state.clone();
+                        let world = self.world.clone();
                         let payload = broadcast.payload.clone();
                         self.spawn(async move {
-                            travel(&state).await;
-                            let mut state = state.borrow_mut();
-                            let now = state.now;
-                            state.gossip[peer].handle(now, gossip::Input::UserMessage(payload));
+                            world.travel().await;
+                            world.gossip[peer].lock().handle(world.now(), gossip::Input::UserMessage(payload));
                         });
                     }
                 }
-                gossip::Output::Discarded { key, change, removed_at, is_delete } => {
+                gossip::Output::Discarded { key, change, removed_at, is_delete } if &*key == KEY => {
                     self.input(node, Input::Discarded { key, change, removed_at, is_delete });
                 }
-                gossip::Output::Amended { key, change } => {
+                gossip::Output::Amended { key, change } if &*key == KEY => {
                     self.input(node, Input::Amended { key, side: Side::B, delta: change });
                 }
                 _ => {}
@@ -228,23 +204,44 @@ impl Fleet {
     }
 
     fn input(&mut self, node: usize, input: Input) {
-        let now = self.state.borrow().now;
-        self.state.borrow_mut().log.push(format!("{:?} n{node} {input:?}", now.unix));
+        let now = self.world.now();
+        self.world.note(format!("{:?} n{node} {input:?}", now.unix));
         self.cores[node].handle(now, input);
         while let Some(output) = self.cores[node].poll_output() {
-            let actor = Actor { state: self.state.clone(), node };
             match output {
-                Output::RunOp { id, side } => self.spawn(actor.operate(id, side, self.change.unwrap())),
-                Output::Task { id, side, task } => {
-                    self.state.borrow_mut().log.push(format!("    starts {id:?} on {side:?}: {task:?}"));
-                    self.spawn(actor.run(id, side, task));
-                }
+                Output::RunOp { id, side } => self.start_operation(node, id, side),
+                Output::Task { id, side, task } => self.start_task(node, id, side, task),
                 Output::Reply { verdict, .. } => {
-                    assert!(matches!(verdict, OpOutcome::Done), "{verdict:?}");
-                    self.change = None;
+                    assert!(matches!(verdict, OpOutcome::Done), "{verdict:?}\n{}", self.log());
+                    self.unanswered = None;
                 }
                 _ => {}
             }
         }
+    }
+
+    fn start_operation(&mut self, node: usize, id: OpId, side: Side) {
+        let request = self.unanswered.clone().unwrap();
+        let attempt = Attempt { id, side, key: KEY.into(), request, is_split: self.cores[node].is_split(side) };
+        let host = FakeHost::new(&self.world, node, OPERATION_TIMEOUT_RATE);
+        let world = self.world.clone();
+        let intend = move |delta| world.report(node, Input::Intent { id, delta });
+        let world = self.world.clone();
+        self.spawn(async move {
+            for input in operation::run(&host, attempt, intend).await.inputs {
+                world.report(node, input);
+            }
+        });
+    }
+
+    fn start_task(&mut self, node: usize, id: TaskId, side: Side, task: Task) {
+        self.world.note(format!("    starts {id:?} on {side:?}: {task:?}"));
+        let host = FakeHost::new(&self.world, node, 0.0);
+        let limit = self.cores[node].timeout_of(id);
+        let world = self.world.clone();
+        self.spawn(async move {
+            let result = task::run(task, &host, side, limit).await;
+            world.report(node, Input::TaskDone { id, result });
+        });
     }
 }
