@@ -1,4 +1,4 @@
-//! The config watcher actor: polls the runtime config files and forwards changes.
+//! The config watcher actor: polls the runtime config files and swaps in each new configuration.
 //!
 //! Changes are detected by content rather than by inode or modification time, which handles the symlink swap of a
 //! Kubernetes ConfigMap. If a file is unusable, the last good configuration stays in effect.
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use super::diagnostics::events::{EventHub, NodeEvent};
 use super::diagnostics::problem_code::ProblemCode;
 use super::diagnostics::problems::Severity;
-use super::protocol::{ReloadConfig, RuntimeReloaded, drillable};
+use super::protocol::{ReloadConfig, RuntimeRejected, RuntimeReloaded, drillable};
 use crate::config::runtime::{
     CACHE_FILE, CacheError, MultiKvConfig, Poll, RuntimeConfig, RuntimeLoader, last_named_primary_with,
     load_last_good_with, save_last_good_with,
@@ -47,17 +47,34 @@ pub struct RuntimeView {
     pub warning: Option<String>,
 }
 
+impl RuntimeView {
+    /// Returns the multi store's settings, or `None` before the first configuration. The last good one stays in effect
+    /// even if the file has since become unusable.
+    pub(crate) fn multi_settings(&self) -> Option<RuntimeMulti> {
+        let MultiKvConfig { primary, mirror_enabled } = self.config.multi_kv_config;
+        (!self.hash.is_empty()).then_some(RuntimeMulti { primary, mirror_enabled })
+    }
+}
+
+/// The actors that follow the runtime configuration.
+pub(crate) struct Followers {
+    /// The guide if the node has one, and otherwise the mirror.
+    pub(crate) reloaded: Recipient<RuntimeReloaded>,
+    /// The mirror.
+    pub(crate) rejected: Recipient<RuntimeRejected>,
+}
+
 /// State that survives restarts of the actor.
 pub(crate) struct ConfigShared {
     pub(crate) env: Env,
     pub(crate) period: Duration,
     pub(crate) loader: Mutex<RuntimeLoader>,
-    pub(crate) view: ArcSwap<RuntimeView>,
+    pub(crate) view: Arc<ArcSwap<RuntimeView>>,
     /// See `RuntimeLoader::content_hash`. Readers must not wait for the loader, which is locked during file I/O.
     pub(crate) content_hash: Mutex<Option<String>>,
     pub(crate) events: EventHub,
-    /// Receives the runtime configuration, if the node has two stores.
-    pub(crate) mirror: Option<Recipient<RuntimeReloaded>>,
+    /// Set if the node has two stores.
+    pub(crate) followers: Option<Followers>,
     /// The primary in the static configuration, if the node has two stores.
     pub(crate) static_primary: Option<StoreName>,
     /// Maps placeholder `StoreKind` values to the names of custom stores.
@@ -116,8 +133,8 @@ impl ConfigWatcher {
                 );
                 if view.last_error.as_ref() != Some(&reason) {
                     self.shared.events.publish(NodeEvent::RuntimeConfigRefused { reason: reason.clone() });
-                    if let Some(mirror) = &self.shared.mirror {
-                        mirror.do_send(RuntimeReloaded(Err(reason.clone())));
+                    if let Some(followers) = &self.shared.followers {
+                        followers.rejected.do_send(RuntimeRejected { reason: reason.clone() });
                     }
                 }
                 view.healthy = false;
@@ -152,7 +169,10 @@ impl ConfigWatcher {
             view.warning = self.primary_gone(named);
         }
         self.shared.view.store(Arc::new(view));
-        self.update_mirror();
+        // Wake the mirror after every poll, even if nothing changed, so that a crash cannot make it miss a change.
+        if let Some(followers) = &self.shared.followers {
+            followers.reloaded.do_send(RuntimeReloaded);
+        }
     }
 
     /// Raises `runtime_primary_gone` and returns its text if `named` differs from the primary in the static
@@ -211,17 +231,6 @@ impl ConfigWatcher {
         };
         self.shared.events.raise(ProblemCode::RuntimeConfigCached, "", Severity::Warning, text);
         config
-    }
-
-    /// Sends the current runtime configuration to the mirror actor. This runs after every poll, even if nothing
-    /// changed, so that the mirror cannot miss a change.
-    fn update_mirror(&self) {
-        let Some(mirror) = &self.shared.mirror else { return };
-        let view = self.shared.view.load();
-        // The last good configuration stays in effect even if the file has since become unusable.
-        if !view.hash.is_empty() {
-            mirror.do_send(RuntimeReloaded(Ok(runtime_multi(&view.config))));
-        }
     }
 }
 
@@ -303,12 +312,6 @@ fn save(shared: &ConfigShared, good: Option<&RuntimeConfig>) {
             ),
         ),
     }
-}
-
-/// Extracts the multi store's settings from the runtime configuration.
-pub(crate) fn runtime_multi(config: &RuntimeConfig) -> RuntimeMulti {
-    let MultiKvConfig { primary, mirror_enabled } = config.multi_kv_config;
-    RuntimeMulti { primary, mirror_enabled }
 }
 
 impl Actor for ConfigWatcher {

@@ -11,7 +11,7 @@ use annulus_core::kv::gossip::durability;
 use annulus_core::kv::gossip::transfer::{Envelope, Purpose, Request, Response, Reviewed};
 use annulus_core::kv::{CasOutcome, StoreError, Value};
 use annulus_core::migration::procedures::operation::UserWrite;
-use annulus_core::migration::{OpId, ParityReport, RuntimeMulti, Side};
+use annulus_core::migration::{OpId, ParityReport, Side};
 use annulus_core::ring::Desc;
 use annulus_core::swim::{ContactError, LeaveTerms, UnconfirmedLeave, UserBroadcast};
 use annulus_core::wire::compact::Outbound;
@@ -311,9 +311,15 @@ pub(crate) struct CompleteRead {
 }
 message!(CompleteRead => Option<Value>);
 
-/// The current runtime configuration, or the reason why it is unusable.
-pub(crate) struct RuntimeReloaded(pub(crate) Result<RuntimeMulti, String>);
+/// Wakes the receiver, which then loads the runtime configuration that the config watcher has swapped in.
+pub(crate) struct RuntimeReloaded;
 message!(RuntimeReloaded => ());
+
+/// Reports that the runtime file is unusable. The last good configuration stays in effect.
+pub(crate) struct RuntimeRejected {
+    pub(crate) reason: String,
+}
+message!(RuntimeRejected => ());
 
 /// The mirror's settings. On a node with guided migrations enabled, this message replaces [`RuntimeReloaded`].
 pub(crate) struct GuidedSettings(pub(crate) annulus_core::guide::MirrorSettings);

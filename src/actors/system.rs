@@ -189,7 +189,7 @@ impl System {
     /// Returns the state of catching up, if gossip is the store that this node reads.
     pub(crate) fn primary_catch_up(&self) -> Option<&CatchUp> {
         let primary = match &self.mirror {
-            Some(mirror) => mirror.config.name(mirror.views.borrow().primary),
+            Some(mirror) => mirror.config.name(mirror.view.load().primary),
             None => self.config.kv.store_name(),
         };
         self.gossip_store().filter(|_| primary == StoreKind::Memberlist).map(|gossip| &gossip.catch_up)

@@ -40,7 +40,7 @@ impl Stores {
         let Some(mirror) = &node.system.mirror else {
             return Ok(Self { node: node.clone(), primary: node.system.store.clone(), view: None });
         };
-        let view = *mirror.views.borrow();
+        let view = mirror.view.load();
         if view.waiting_for_runtime || !mirror.is_restored(Keys::Prefix("")) {
             let reason = "this node is waiting for its runtime configuration, or is restoring its primary store";
             return Err(BackupFailure::Unavailable(reason.to_owned()));

@@ -28,7 +28,7 @@ impl Node {
         let node = id.to_owned();
         let closed = || ResolveError::Store(StoreError::Closed(StoreKind::Multi));
         let work = async move {
-            let primary = shared.views.borrow().primary;
+            let primary = shared.view.load().primary;
             let stored = shared.read(primary, &key).await?;
             let planned = mirror.send(PlanDeparture { node, stored }).await.map_err(|_| closed())?;
             shared.side(primary).join(&key, planned.map_err(ResolveError::Refused)?).await?;

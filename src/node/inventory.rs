@@ -99,7 +99,7 @@ async fn measure(shared: &MirrorShared, gossip: Capacity, rate: u32) -> Result<I
     let _turn = shared.inventory.turn.lock().await;
     *shared.inventory.progress.lock() = None;
 
-    let primary = shared.views.borrow().primary;
+    let primary = shared.view.load().primary;
     let started = shared.env.instant();
     let listed = list(shared, primary).await?;
     let Totals { keys, bytes, unreadable } = read(shared, primary, &listed).await?;

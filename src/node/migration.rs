@@ -127,7 +127,7 @@ impl Node {
     /// Returns the store's error if the listing fails.
     pub async fn unmirrored_keys(&self) -> Option<Result<Vec<String>, StoreError>> {
         let shared = self.system.mirror.as_ref()?;
-        let primary = shared.views.borrow().primary;
+        let primary = shared.view.load().primary;
         Some(shared.unmirrored_keys(primary).await)
     }
 

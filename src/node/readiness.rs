@@ -40,7 +40,7 @@ fn awaiting_name(system: &System) -> Option<NotReady> {
 /// Returns the progress of a restore that holds the node's operations.
 fn restoring(system: &System) -> Option<NotReady> {
     let mirror = system.mirror.as_ref().filter(|_| !system.is_joining())?;
-    let view = *mirror.views.borrow();
+    let view = mirror.view.load();
     let status = mirror.status.load();
     let restore = status.restore.as_ref().filter(|_| view.waiting_for_runtime)?;
 

@@ -112,7 +112,7 @@ impl Node {
 
 async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> Result<Vec<StoreChange>, ResolveError> {
     let refuse = |reason| Err(ResolveError::Refused(reason));
-    let primary = shared.views.borrow().primary;
+    let primary = shared.view.load().primary;
     let name = |side| shared.config.name(side);
     // The version to keep is read last, so that it has every write that was mirrored into the other.
     let first = match keep {
@@ -183,7 +183,7 @@ async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> 
 
 /// Deletes a key that holds something other than a value: undecodable bytes, or the empty marker of a folder.
 async fn discard_foreign(shared: &MirrorShared, key: &str, writes: bool) -> Result<Vec<StoreChange>, StoreError> {
-    let primary = shared.views.borrow().primary;
+    let primary = shared.view.load().primary;
     let now = shared.env.now();
     let mut changes = Vec::new();
     for side in [primary, primary.other()] {
@@ -217,7 +217,7 @@ pub(super) async fn write(
         (None, None) => return Ok(()),
     };
     // Gossip cannot replace a value without displacing concurrent writes, which its writers were told had succeeded.
-    if store.name() == StoreKind::Memberlist && side == shared.views.borrow().primary {
+    if store.name() == StoreKind::Memberlist && side == shared.view.load().primary {
         overwrite = overwrite.by_tombstones(shared.env.now());
     }
     overwrite::run(shared, side, key, &overwrite).await

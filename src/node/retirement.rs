@@ -33,7 +33,7 @@ impl Node {
         let mirror = self.system.mirror.as_ref()?;
         let is_reversed = self.guided_move().is_some_and(|guided| guided.from == mirror.config.kind(Side::B));
         let old = mirror.side(if is_reversed { Side::B } else { Side::A });
-        let primary = mirror.side(mirror.views.borrow().primary);
+        let primary = mirror.side(mirror.view.load().primary);
         let mut survey = self.survey_nodes().await;
 
         let to_gossip = mirror.config.name(if is_reversed { Side::A } else { Side::B }) == StoreKind::Memberlist;

@@ -463,7 +463,7 @@ fn may_trace() -> bool {
 
 /// Writes a tombstone for an instance to the secondary store, if the instance exists there.
 async fn forget_in_secondary(mirror: &MirrorShared, key: &str, id: &str) -> Result<bool, StoreError> {
-    let other = mirror.side(mirror.views.borrow().primary.other());
+    let other = mirror.side(mirror.view.load().primary.other());
     let found = other.get_latest(key).await?;
     let ring = found.as_ref().and_then(|entry| entry.value.downcast_ref::<Desc>());
     let Some((id, instance)) = ring.and_then(|ring| ring.live().find(|(known, _)| ***known == *id)) else {

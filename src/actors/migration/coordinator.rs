@@ -200,18 +200,14 @@ impl StreamHandler<KeyChange> for Guide {
     }
 }
 
-/// Receives the settings from the runtime file.
+/// Loads the settings of the runtime file.
 impl Handler<RuntimeReloaded> for Guide {
     type Result = ();
 
-    fn handle(&mut self, RuntimeReloaded(runtime): RuntimeReloaded, _: &mut Self::Context) {
-        match runtime {
-            Ok(plain) => {
-                self.shared.state.lock().set_file(plain);
-                self.apply();
-            }
-            Err(reason) => self.shared.mirror_actor.do_send(RuntimeReloaded(Err(reason))),
-        }
+    fn handle(&mut self, _: RuntimeReloaded, _: &mut Self::Context) {
+        let Some(file) = self.shared.mirror.runtime.load().multi_settings() else { return };
+        self.shared.state.lock().set_file(file);
+        self.apply();
     }
 }
 

@@ -12,6 +12,7 @@ mod log;
 pub(crate) mod progress;
 mod revisions;
 pub(crate) mod shared;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +40,7 @@ use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::members::Members;
 use crate::actors::protocol::{
     CompareStores, CompleteRead, Delivered, Drain, GuidedSettings, ParityResult, PlanDeparture, ReserveRequests,
-    Resolved, RestoreNow, RuntimeReloaded, WriteIntent, WriteRequest, drillable,
+    Resolved, RestoreNow, RuntimeRejected, RuntimeReloaded, WriteIntent, WriteRequest, drillable,
 };
 use crate::actors::supervision::ask::{Deferred, PendingReplies, deferred};
 use crate::actors::supervision::timer::CoreTimer;
@@ -134,10 +135,7 @@ impl Mirror {
                 Output::View(view) => {
                     // Readers on other threads follow the view at once, and need the writes that its primary lacks.
                     self.share_state();
-                    if view.generation != self.shared.views.borrow().generation {
-                        *self.shared.flipped_at.lock() = Some(self.shared.env.instant());
-                    }
-                    self.shared.views.send_replace(view);
+                    self.shared.view.publish(view, self.shared.env.instant());
                     self.announce(view.mirror_enabled && !self.shared.config.observer);
                     self.listed = None;
                 }
@@ -404,12 +402,19 @@ impl Handler<CompleteRead> for Mirror {
 impl Handler<RuntimeReloaded> for Mirror {
     type Result = ();
 
-    fn handle(&mut self, RuntimeReloaded(runtime): RuntimeReloaded, ctx: &mut Self::Context) {
-        let input = match runtime {
-            Ok(runtime) => Input::RuntimeLoaded(runtime),
-            Err(reason) => Input::RuntimeInvalid(reason),
-        };
-        self.input(input, ctx);
+    fn handle(&mut self, _: RuntimeReloaded, ctx: &mut Self::Context) {
+        let runtime = self.shared.runtime.load().multi_settings();
+        if let Some(runtime) = runtime {
+            self.input(Input::RuntimeLoaded(runtime), ctx);
+        }
+    }
+}
+
+impl Handler<RuntimeRejected> for Mirror {
+    type Result = ();
+
+    fn handle(&mut self, RuntimeRejected { reason }: RuntimeRejected, ctx: &mut Self::Context) {
+        self.input(Input::RuntimeInvalid(reason), ctx);
     }
 }
 

@@ -62,7 +62,7 @@ impl MultiStore {
         ordinary: impl FnOnce() -> BoxFuture<'a, Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let shared = &self.shared;
-        let flipped_at = *shared.flipped_at.lock();
+        let flipped_at = shared.view.flipped_at();
         if shared.config.name(side) != StoreKind::Memberlist
             && flipped_at.is_some_and(|at| shared.env.instant() < at + CONSISTENT_AFTER_FLIP)
             && let Ok(found) = shared.within(side, shared.config.request_timeout() / 3, latest()).await
@@ -111,15 +111,15 @@ impl MultiStore {
     }
 
     pub(crate) fn primary_watch(&self, open: impl Fn(&dyn Store) -> Watch + Send + Sync + 'static) -> PrimaryWatch {
-        let mut views = self.shared.views.subscribe();
-        let view = *views.borrow_and_update();
+        let swaps = self.shared.view.subscribe();
+        let view = self.shared.view.load();
         let mut corrections = self.shared.corrections.subscribe();
         corrections.mark_changed();
         PrimaryWatch {
             shared: self.shared.clone(),
             deliveries: self.deliveries.clone(),
             open: Arc::new(open),
-            views,
+            swaps,
             corrections,
             rings: BTreeMap::new(),
             corrected: Vec::new(),
@@ -139,7 +139,8 @@ pub(crate) struct PrimaryWatch {
     shared: Arc<MirrorShared>,
     deliveries: Recipient<Delivered>,
     open: Arc<OpenWatch>,
-    views: watch::Receiver<View>,
+    /// Wakes the watch when the view was replaced.
+    swaps: watch::Receiver<()>,
     corrections: watch::Receiver<Corrections>,
     /// The version and freshness of the last value delivered for each ring. Values in `corrected` are delivered with
     /// the same version and freshness.
@@ -174,7 +175,7 @@ impl PrimaryWatch {
             let release_at = self.release_at;
             tokio::select! {
                 biased;
-                changed = self.views.changed() => {
+                changed = self.swaps.changed() => {
                     if changed.is_err() {
                         return None;
                     }
@@ -227,7 +228,7 @@ impl PrimaryWatch {
 
     /// Closes the watch after a flip. It is reopened on the new primary, which immediately delivers its current value.
     fn follow(&mut self) {
-        let view = *self.views.borrow_and_update();
+        let view = self.shared.view.load();
         if self.seen.follow(view) {
             self.inner = None;
             self.catch_up.flipped();
@@ -279,14 +280,14 @@ impl Store for MultiStore {
         Box::pin(async move {
             self.shared.admit(Keys::One(&key)).await?;
             loop {
-                let (side, generation) = self.current().await?;
+                let View { primary: side, generation, .. } = self.known_view().await;
                 self.wait_while_held(&key).await;
                 let queued =
                     self.shared.durable.lock().as_ref().map(|durable| durable.queued(side, &key)).unwrap_or_default();
                 let store = self.shared.side(side);
                 let result = self.read(side, || store.get_latest(&key), || store.get(&key)).await;
                 // If the read failed during a flip, retry it on the new primary.
-                if result.is_err() && self.current().await?.1 != generation {
+                if result.is_err() && self.known_view().await.generation != generation {
                     continue;
                 }
                 let found = result?;
@@ -305,10 +306,10 @@ impl Store for MultiStore {
         Box::pin(async move {
             self.shared.admit(Keys::Prefix(&prefix)).await?;
             loop {
-                let (side, generation) = self.current().await?;
+                let View { primary: side, generation, .. } = self.known_view().await;
                 let store = self.shared.side(side);
                 let result = self.read(side, || store.list_latest(&prefix), || store.list(&prefix)).await;
-                if result.is_ok() || self.current().await?.1 == generation {
+                if result.is_ok() || self.known_view().await.generation == generation {
                     return result;
                 }
             }
@@ -317,7 +318,7 @@ impl Store for MultiStore {
 
     fn refuses_writes(&self) -> BoxFuture<'_, Result<Option<String>, StoreError>> {
         Box::pin(async move {
-            let (side, _) = self.current().await?;
+            let side = self.known_view().await.primary;
             self.shared.side(side).refuses_writes().await
         })
     }
@@ -384,11 +385,9 @@ impl MultiStore {
         }
     }
 
-    /// Waits until the primary is known and returns it with its generation.
-    async fn current(&self) -> Result<(Side, u64), StoreError> {
-        let mut views = self.shared.views.subscribe();
-        let known = views.wait_for(|view| !view.waiting_for_runtime).await;
-        known.map(|view| (view.primary, view.generation)).map_err(|_| StoreError::Closed(StoreKind::Multi))
+    /// Returns the view, once the primary is known.
+    async fn known_view(&self) -> View {
+        self.shared.view.wait_for(|view| !view.waiting_for_runtime).await
     }
 }
 
@@ -400,19 +399,19 @@ impl Shadow {
     pub(crate) fn watch_key(&self, key: &str) -> Watch {
         let shared = self.0.shared.clone();
         let key = key.to_owned();
-        let views = shared.views.subscribe();
-        let state = (shared, key, views, None::<(u64, Watch)>);
-        Box::pin(stream::unfold(state, |(shared, key, mut views, mut open)| async move {
+        let swaps = shared.view.subscribe();
+        let state = (shared, key, swaps, None::<(u64, Watch)>);
+        Box::pin(stream::unfold(state, |(shared, key, mut swaps, mut open)| async move {
             loop {
-                let view = *views.borrow_and_update();
+                let view = shared.view.load();
                 if open.as_ref().is_none_or(|(generation, _)| *generation != view.generation) {
                     open = Some((view.generation, shared.side(view.primary.other()).watch_key(&key)));
                 }
                 let (_, inner) = open.as_mut()?;
                 tokio::select! {
                     biased;
-                    changed = views.changed() => changed.ok()?,
-                    change = inner.next() => return change.map(|change| (change, (shared, key, views, open))),
+                    changed = swaps.changed() => changed.ok()?,
+                    change = inner.next() => return change.map(|change| (change, (shared, key, swaps, open))),
                 }
             }
         }))

@@ -131,7 +131,7 @@ impl HeldValues {
     /// Returns whether values are written only to gossip, or `None` until the node knows its stage.
     fn is_only_store(&self) -> Option<bool> {
         let Some(mirror) = &self.mirror else { return Some(true) };
-        let view = mirror.views.borrow();
+        let view = mirror.view.load();
         let reads_gossip = mirror.config.name(view.primary) == StoreKind::Memberlist;
         (!view.waiting_for_runtime).then_some(reads_gossip && !view.mirror_enabled)
     }

@@ -164,7 +164,7 @@ impl System {
             removed: BTreeSet::new(),
         };
         // During a migration, instances that are not members get the leave from the other store.
-        let is_mirroring = self.mirror.as_ref().is_some_and(|mirror| mirror.views.borrow().mirror_enabled);
+        let is_mirroring = self.mirror.as_ref().is_some_and(|mirror| mirror.view.load().mirror_enabled);
         for ring in &self.rings {
             let snapshot = ring.shared.snapshot.load();
             for (id, instance) in snapshot.desc().instances.iter().filter(|(id, _)| ***id != *self.config.node.id) {

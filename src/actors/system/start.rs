@@ -25,7 +25,7 @@ use super::spawner::Spawner;
 use super::stores::{open_custom_store, open_non_gossip_store};
 use super::tls_setup::GossipTlsSetup;
 use super::{StartOptions, System, address_check, placement_check};
-use crate::actors::config_watcher::{ConfigShared, ConfigWatcher, RuntimeView};
+use crate::actors::config_watcher::{ConfigShared, ConfigWatcher, Followers, RuntimeView};
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::failed_servers::run_checks;
 use crate::actors::diagnostics::isolated_ring;
@@ -39,7 +39,7 @@ use crate::actors::membership::members::Members;
 use crate::actors::messages::sockets::Sockets;
 use crate::actors::migration::coordinator::shared::GuideShared;
 use crate::actors::migration::mirror::shared::MirrorLinks;
-use crate::actors::protocol::{ReloadConfig, RuntimeReloaded};
+use crate::actors::protocol::ReloadConfig;
 use crate::actors::sharding::registry::{Registry, board_codec};
 use crate::actors::supervision::supervisor::Tree;
 use crate::actors::system::file_locks::FileLocks;
@@ -163,6 +163,7 @@ impl System {
             propagation
         });
         let known = gossip.is_some().then(|| members.clone());
+        let runtime_view = Arc::new(ArcSwap::from_pointee(RuntimeView::default()));
         let stores = Stores { gossip: gossip.as_ref(), others };
         let (store, two_stores) = match config.kv.store_name() {
             name if name == StoreKind::Multi => {
@@ -175,6 +176,7 @@ impl System {
                     propagation: propagation.clone(),
                     gossip: gossip.as_ref().map(|gossip| gossip.store.clone()),
                     gossip_writer: gossip.as_ref().and_then(|gossip| gossip.writer.clone()),
+                    runtime: runtime_view.clone(),
                 };
                 let two_stores = start_mirror(&spawner, &config, &codecs, &events, links, sides)?;
                 // Both stores already reject an observer's writes. Reject them here too, before the mirror queues them.
@@ -225,12 +227,14 @@ impl System {
             ));
         }
         let held_values = gossip.as_ref().and_then(|gossip| HeldValues::start(&spawner, &config, gossip, mirror));
-        let runtime_recipient = match (&guide, &two_stores) {
-            (Some((_, guide)), _) => Some(Recipient::<RuntimeReloaded>::from(guide.clone())),
-            (None, Some(two_stores)) => Some(two_stores.mirror.clone().into()),
-            (None, None) => None,
-        };
-        let runtime_config = start_config_watcher(&spawner, &config, &events, runtime_recipient);
+        let followers = two_stores.as_ref().map(|two_stores| Followers {
+            reloaded: match &guide {
+                Some((_, guide)) => guide.clone().recipient(),
+                None => two_stores.mirror.clone().recipient(),
+            },
+            rejected: two_stores.mirror.clone().recipient(),
+        });
+        let runtime_config = start_config_watcher(&spawner, &config, &events, runtime_view, followers);
         let read_runtime_config =
             runtime_config.as_ref().map(|(_, watcher)| Recipient::<ReloadConfig>::from(watcher.clone()));
         let store = store.used_by("application");
@@ -351,7 +355,8 @@ fn start_config_watcher(
     spawner: &Spawner,
     config: &Config,
     events: &EventHub,
-    mirror: Option<Recipient<RuntimeReloaded>>,
+    view: Arc<ArcSwap<RuntimeView>>,
+    followers: Option<Followers>,
 ) -> Option<(Arc<ConfigShared>, Addr<ConfigWatcher>)> {
     let runtime = &config.runtime_config;
     if runtime.file.is_empty() {
@@ -363,9 +368,9 @@ fn start_config_watcher(
         env: events.env().clone(),
         period: runtime.period,
         loader: Mutex::new(loader),
-        view: ArcSwap::from_pointee(RuntimeView::default()),
+        view,
         events: events.clone(),
-        mirror,
+        followers,
         static_primary: config.kv.is_multi().then(|| config.kv.multi.names()[0]),
         names: config.kv.store_names(),
         cache: (!config.node.data_dir.is_empty()).then(|| PathBuf::from(&config.node.data_dir)),

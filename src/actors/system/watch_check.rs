@@ -31,7 +31,7 @@ pub(super) async fn run_checks(
     let mut failures: u32 = 0;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let store = mirror.as_ref().map_or_else(|| store.clone(), |mirror| mirror.side(mirror.views.borrow().primary));
+        let store = mirror.as_ref().map_or_else(|| store.clone(), |mirror| mirror.side(mirror.view.load().primary));
         let is_stalled = store.watch_age(events.env().now()) > Some(MAX_AGE.saturating_add(pause));
         failures = if is_stalled && !is_reported_for_ring() { failures.saturating_add(1) } else { 0 };
 

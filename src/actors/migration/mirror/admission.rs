@@ -84,7 +84,7 @@ impl MirrorShared {
     /// came whole from a restore or a disk.
     async fn is_in_primary(&self, keys: Keys<'_>) -> bool {
         let Keys::One(key) = keys else { return false };
-        let primary = self.side(self.views.borrow().primary);
+        let primary = self.side(self.view.load().primary);
         primary.remembers_deletion(key) || matches!(primary.get(key).await, Ok(Some(_)))
     }
 }

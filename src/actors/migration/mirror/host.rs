@@ -25,7 +25,7 @@ impl Host for MirrorShared {
     }
 
     fn is_mirroring(&self) -> bool {
-        self.views.borrow().mirror_enabled
+        self.view.load().mirror_enabled
     }
 
     fn now(&self) -> Now {

@@ -2,19 +2,20 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 use actix::{Recipient, WeakRecipient};
 use annulus_core::kv::{Codecs, SharedStore, StoreError, Value};
 use annulus_core::migration::procedures::{Host as _, requests};
 use annulus_core::migration::{
-    Admission, Corrections, Durable, MigrationStatus, MultiConfig, MultiCore, Progress, Side, View,
+    Admission, Corrections, Durable, MigrationStatus, MultiConfig, MultiCore, Progress, Side,
 };
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use super::history::HistoryRecorder;
 use super::progress::InventoryState;
+use super::view::PublishedView;
+use crate::actors::config_watcher::RuntimeView;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::gossip::client::GossipClient;
 use crate::actors::gossip::propagation::Propagation;
@@ -41,9 +42,9 @@ pub(crate) struct MirrorShared {
     pub(crate) gossip: Option<Arc<GossipShared>>,
     /// Writes to the gossip store. `None` on an observer.
     pub(super) gossip_writer: Option<Arc<GossipClient>>,
-    pub(crate) views: watch::Sender<View>,
-    /// The time of the last flip.
-    pub(crate) flipped_at: Mutex<Option<Instant>>,
+    /// The runtime configuration, which the config watcher swaps.
+    pub(crate) runtime: Arc<ArcSwap<RuntimeView>>,
+    pub(crate) view: PublishedView,
     pub(super) admission: watch::Sender<Admission>,
     pub(crate) corrections: watch::Sender<Corrections>,
     pub(crate) status: ArcSwap<MigrationStatus>,
@@ -65,7 +66,7 @@ pub(crate) struct MirrorShared {
     pub(crate) drained: watch::Sender<bool>,
 }
 
-/// The mirror's connections to gossip. See the fields of the same names in [`MirrorShared`].
+/// The mirror's connections to gossip and to the config watcher. See the fields of the same names in [`MirrorShared`].
 #[derive(Default)]
 pub(crate) struct MirrorLinks {
     pub(crate) members: Option<Arc<ArcSwap<Members>>>,
@@ -73,6 +74,7 @@ pub(crate) struct MirrorLinks {
     pub(crate) propagation: Option<Arc<Propagation>>,
     pub(crate) gossip: Option<Arc<GossipShared>>,
     pub(crate) gossip_writer: Option<Arc<GossipClient>>,
+    pub(crate) runtime: Arc<ArcSwap<RuntimeView>>,
 }
 
 impl MirrorShared {
@@ -81,7 +83,7 @@ impl MirrorShared {
         config: MultiConfig,
         codecs: Arc<Codecs>,
         sides: [SharedStore; 2],
-        MirrorLinks { members, announce, propagation, gossip, gossip_writer }: MirrorLinks,
+        MirrorLinks { members, announce, propagation, gossip, gossip_writer, runtime }: MirrorLinks,
         events: EventHub,
     ) -> Arc<Self> {
         let env = events.env().clone();
@@ -93,8 +95,8 @@ impl MirrorShared {
             propagation,
             gossip,
             gossip_writer,
-            views: watch::Sender::new(core.view()),
-            flipped_at: Mutex::default(),
+            runtime,
+            view: PublishedView::new(core.view()),
             admission: watch::Sender::new(core.admission()),
             corrections: watch::Sender::default(),
             status: ArcSwap::from_pointee(core.status(now)),

@@ -9,11 +9,11 @@ use annulus_core::clock::Now;
 use annulus_core::kv::{
     BoxFuture, CasAction, CasFn, Codecs, Decide, Entry, LwwMap, SharedStore, Store, StoreKind, Watch,
 };
-use annulus_core::migration::RuntimeMulti;
 use futures_util::StreamExt as _;
 use tokio::sync::mpsc;
 
 use super::*;
+use crate::actors::config_watcher::RuntimeView;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::migration::multi_store::MultiStore;
 use crate::actors::protocol::{Drill, Fault};
@@ -113,9 +113,11 @@ impl Bench {
     }
 
     async fn flip(&self, to: StoreKind) {
-        let runtime = RuntimeMulti { primary: Some(to), mirror_enabled: None };
-        self.mirror.send(RuntimeReloaded(Ok(runtime))).await.unwrap();
-        self.shared.views.subscribe().wait_for(|view| self.shared.config.name(view.primary) == to).await.unwrap();
+        let mut runtime = RuntimeView { hash: "test".to_owned(), ..RuntimeView::default() };
+        runtime.config.multi_kv_config.primary = Some(to);
+        self.shared.runtime.store(Arc::new(runtime));
+        self.mirror.send(RuntimeReloaded).await.unwrap();
+        self.shared.view.wait_for(|view| self.shared.config.name(view.primary) == to).await;
     }
 
     /// Starts a compare-and-swap and cancels its caller once the request has reached Consul.
