@@ -190,7 +190,7 @@ impl Decoder {
     /// Checks that a line that is no part of the format can be skipped.
     fn skip(&mut self, text: &str) -> Result<(), BackupError> {
         let line = self.lines + 1;
-        if text.is_empty() || is_progress(text) {
+        if text.is_empty() || is_export_progress_line(text) {
             return Ok(());
         }
         if !self.has_header && !text.contains(FORMAT) {
@@ -245,7 +245,7 @@ impl Decoder {
 }
 
 /// Returns `true` for the lines that a successful `annulus kv export` writes to standard error.
-fn is_progress(line: &str) -> bool {
+fn is_export_progress_line(line: &str) -> bool {
     let words: Vec<&str> = line.splitn(3, ' ').collect();
     matches!(words[..], ["exporting:" | "exported", _, "key" | "keys"])
 }

@@ -391,7 +391,7 @@ impl MultiCore {
 
     /// Runs the backfill, the comparisons and the size check, dispatching signals after each.
     fn inspect_stores(&mut self, now: Now) {
-        self.backfill.step(&mut self.shared, self.repair.is_asked_for_copies(), now);
+        self.backfill.admit_keys_or_finish(&mut self.shared, self.repair.is_asked_for_copies(), now);
         self.dispatch_signals(now);
         // A sweep beside the backfill would read every key that is not copied yet several times.
         let may_sweep = self.sweep.is_requested() || !self.backfill.is_progressing(&self.shared);

@@ -25,7 +25,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub use self::moving::LeaseOrder;
-use self::moving::Mover;
+use self::moving::MoveState;
 use self::record::{Content, LeaseTable, SessionRecord};
 pub use self::record::{Lane, Operation, Record, Request, Response, Side};
 use self::refusal::Refusal;
@@ -104,7 +104,7 @@ pub(super) struct Leases {
     own: Option<Own>,
     /// This node's session in the other store, during a move.
     twin: Option<Own>,
-    mover: Mover,
+    move_state: MoveState,
     /// `None` once this node has been granted a shard, or knows that it shares its peers' store.
     joining: Option<Joining>,
     pub(super) answers: Answers,
@@ -157,7 +157,7 @@ impl Leases {
             last_id: seed,
             own: None,
             twin: None,
-            mover: Mover::default(),
+            move_state: MoveState::default(),
             joining: Some(Joining::default()),
             answers: Answers::default(),
             create_at: Duration::ZERO,

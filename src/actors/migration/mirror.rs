@@ -468,7 +468,7 @@ impl Handler<PlanDeparture> for Mirror {
     type Result = Result<Value, String>;
 
     fn handle(&mut self, PlanDeparture { node, stored }: PlanDeparture, _: &mut Self::Context) -> Self::Result {
-        self.core.departure(&node, stored.as_ref(), self.shared.env.now())
+        self.core.change_declaring_gone(&node, stored.as_ref(), self.shared.env.now())
     }
 }
 

@@ -68,8 +68,8 @@ impl MultiCore {
     ///
     /// # Errors
     /// Returns a message if the node is running, or has no report.
-    pub fn departure(&self, node: &str, stored: Option<&Value>, now: Now) -> Result<Value, String> {
-        self.facts().departure(node, stored, now)
+    pub fn change_declaring_gone(&self, node: &str, stored: Option<&Value>, now: Now) -> Result<Value, String> {
+        self.facts().change_declaring_gone(node, stored, now)
     }
 
     /// Returns whether writes are mirrored, and this node or one that it knows from the record does not read `side`.

@@ -151,7 +151,7 @@ impl Backfill {
 
     /// Admits further keys, or ends the run if all are done. `awaits_permit` tells whether earlier copies are waiting
     /// for a visit to the record.
-    pub(crate) fn step(&mut self, shared: &mut Shared, awaits_permit: bool, now: Now) {
+    pub(crate) fn admit_keys_or_finish(&mut self, shared: &mut Shared, awaits_permit: bool, now: Now) {
         let Some(run) = &mut self.run else { return };
         if !awaits_permit {
             for key in run.intake.take_copies(shared, now.mono) {

@@ -106,7 +106,7 @@ impl Record {
     }
 
     /// Returns the change that marks a node as having left, or `None` if the node has no report.
-    pub(crate) fn departure(&self, node: &str) -> Option<Self> {
+    pub(crate) fn change_marking_left(&self, node: &str) -> Option<Self> {
         let last = self.nodes.get(node)?;
         let report = Report { at: last.at.saturating_add(1), since: LEFT, ..*last };
         // A comparison that began earlier may have missed the node's last writes, so it must not resume repair.

@@ -15,7 +15,7 @@ use crate::ring::fleet::without_random_suffix;
 
 impl Facts<'_> {
     /// Returns the change of the migration record that declares `node` gone. `stored` is the primary's record.
-    pub(crate) fn departure(&self, node: &str, stored: Option<&Value>, now: Now) -> Result<Value, String> {
+    pub(crate) fn change_declaring_gone(&self, node: &str, stored: Option<&Value>, now: Now) -> Result<Value, String> {
         if self.running_nodes(now).contains(node) {
             return Err(format!(
                 "{node} is still a gossip member or has a recent heartbeat. Stop it, and wait for its heartbeat timeout"
@@ -28,7 +28,7 @@ impl Facts<'_> {
         }
         let unknown =
             || format!("the migration record has no node {node:?}; `annulus problems` names the missing nodes");
-        state.known.departure(node).map(Value::new).ok_or_else(unknown)
+        state.known.change_marking_left(node).map(Value::new).ok_or_else(unknown)
     }
 
     /// Reports the flipped nodes that are no longer seen, if this node reads the old store.

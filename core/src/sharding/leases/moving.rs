@@ -37,7 +37,7 @@ pub enum LeaseOrder<S = String> {
 
 /// This node's part in a move.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Mover {
+pub(super) struct MoveState {
     /// The numbered orders that wait for a read of the table.
     queued: VecDeque<(u64, LeaseOrder<Side>)>,
     order: Option<(u64, LeaseOrder<Side>)>,
@@ -69,7 +69,7 @@ pub(super) enum MoveStep {
     Replace,
 }
 
-impl Mover {
+impl MoveState {
     pub(super) fn has_orders(&self) -> bool {
         self.order.is_some() || !self.queued.is_empty()
     }
@@ -82,7 +82,7 @@ impl Mover {
 impl Leases {
     /// Queues an order. [`LeaseEvent::Ordered`] reports its result.
     pub(in crate::sharding) fn order(&mut self, number: u64, order: LeaseOrder<Side>) {
-        self.mover.queued.push_back((number, order));
+        self.move_state.queued.push_back((number, order));
     }
 
     pub(in crate::sharding) const fn is_moving(&self) -> bool {
@@ -90,16 +90,16 @@ impl Leases {
     }
 
     pub(in crate::sharding) fn move_error(&self) -> Option<&str> {
-        self.mover.error.as_deref()
+        self.move_state.error.as_deref()
     }
 
     /// Returns `true` if the table is moving, and this node's other store is the destination.
     pub(super) fn needs_twin(&self) -> bool {
-        self.table.moving.as_ref().is_some_and(|moving| Some(moving.target) == self.mover.verified)
+        self.table.moving.as_ref().is_some_and(|moving| Some(moving.target) == self.move_state.verified)
     }
 
     pub(super) fn end_order(&mut self, result: Result<(), String>) {
-        self.events.extend(self.mover.order.take().map(|(number, _)| LeaseEvent::Ordered(number, result)));
+        self.events.extend(self.move_state.order.take().map(|(number, _)| LeaseEvent::Ordered(number, result)));
     }
 
     pub(super) fn fail_order(&mut self, error: &str) {
@@ -108,7 +108,7 @@ impl Leases {
 
     /// Cancels the move or records this node's twin, in a table that is about to be written.
     pub(super) fn update_move(&self, table: &mut LeaseTable) {
-        if matches!(self.mover.order, Some((_, LeaseOrder::Cancel))) {
+        if matches!(self.move_state.order, Some((_, LeaseOrder::Cancel))) {
             table.moving = None;
         }
         let Some(moving) = &mut table.moving else { return };
@@ -121,7 +121,7 @@ impl Leases {
 
     /// Takes the next step, after a read of the table that left nothing to write.
     pub(super) fn advance_move(&mut self, goal: &Goal, version: Option<u64>) {
-        match (self.mover.order.map(|(_, order)| order), self.is_moving(), version) {
+        match (self.move_state.order.map(|(_, order)| order), self.is_moving(), version) {
             (Some(LeaseOrder::Move { to, .. }), true, _) if to == self.home => {
                 self.end_order(Err("the leases are moving out of that store; cancel that move instead".to_owned()));
             }
@@ -134,8 +134,8 @@ impl Leases {
             _ => self.end_order(Ok(())),
         }
         let (Some(moving), Some(version)) = (&self.table.moving, version) else {
-            self.mover.verified = None;
-            self.mover.error = None;
+            self.move_state.verified = None;
+            self.move_state.error = None;
             return;
         };
         let have_twins = self.table.owners.iter().flatten().all(|owner| moving.twins.contains_key(&owner.id));
@@ -157,7 +157,7 @@ impl Leases {
             (MoveStep::Replace, ..) => self.refresh(),
             (_, Response::Failed(error), _) => {
                 self.fail_order(&error);
-                self.mover.error = Some(error); self.poll_at = now + self.poll_interval();
+                self.move_state.error = Some(error); self.poll_at = now + self.poll_interval();
             }
             (MoveStep::Inspect { .. }, Response::Found(..), None) => self.end_order(Err(
                 "the destination already has a lease table of this name. If it is a copy that no instance uses, delete it"
@@ -179,7 +179,7 @@ impl Leases {
             (MoveStep::Verify { version, target, redirect }, ..)
                 if reservation == Some(target) || !self.rules.has(Rule::SameDestination) =>
             {
-                self.mover.verified = Some(target); self.mover.error = None;
+                self.move_state.verified = Some(target); self.move_state.error = None;
                 if redirect {
                     self.redirect(version, target);
                 }
@@ -188,7 +188,7 @@ impl Leases {
             (MoveStep::Verify { .. }, Response::Found(..), None) => self.poll_at = now + self.poll_interval() / 4,
             (MoveStep::Verify { .. }, ..) => {
                 let error = "the destination lacks the move's reservation, so it was wiped or differs between instances";
-                self.mover.error = Some(error.to_owned());
+                self.move_state.error = Some(error.to_owned());
             }
         }
     }

@@ -66,10 +66,10 @@ impl Leases {
             (search, Response::Found(Record(Content::Table(table)), version)) => {
                 self.accept_table(now, search.side(self.home), table, Some(version), floor);
             }
-            (Search::Home, response) => self.search_other_store(now, floor, response.into()),
+            (Search::Home, response) => self.continue_without_home_table(now, floor, response.into()),
             (Search::HomeAgain { earlier, refusal }, response) => match NoTable::from(response) {
                 home if home == earlier => self.refuse(now, refusal),
-                home => self.search_other_store(now, floor, home),
+                home => self.continue_without_home_table(now, floor, home),
             },
             (Search::Mark(home), Response::Found(..)) => self.search(floor, Search::Marked(home)),
             (Search::Mark(home), Response::Absent) => self.end_search(now, floor, home, NoTable::Unmarked),
@@ -79,7 +79,8 @@ impl Leases {
         }
     }
 
-    fn search_other_store(&mut self, now: Duration, floor: u64, home: NoTable) {
+    /// Goes on to the other store if that may have the table, and otherwise ends the search.
+    fn continue_without_home_table(&mut self, now: Duration, floor: u64, home: NoTable) {
         self.located &= !matches!(home, NoTable::Closed(..));
         if self.has_two_stores && (home != NoTable::Absent || self.rules.has(Rule::BothEmpty)) {
             self.search(floor, Search::Other(home));

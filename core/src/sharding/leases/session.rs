@@ -79,8 +79,11 @@ impl Leases {
         let retry_delay = self.poll_interval() / 4;
         let rules = self.rules;
         let is_twin = side != self.home;
-        let (own, error) =
-            if is_twin { (&mut self.twin, &mut self.mover.error) } else { (&mut self.own, &mut self.session_error) };
+        let (own, error) = if is_twin {
+            (&mut self.twin, &mut self.move_state.error)
+        } else {
+            (&mut self.own, &mut self.session_error)
+        };
         let Some(own) = own.as_mut().filter(|own| own.session.id == id) else { return };
         let Some(sent) = own.sent.take() else { return };
         if let Response::Failed(reason) = &response {

@@ -64,9 +64,9 @@ impl Leases {
         let is_behind = self.is_joining() && self.table.epoch_sum() < goal.floor;
         let may_be_lost = is_behind && self.table.creator.is_none();
         let polls = !self.requested.is_empty() || is_behind || (self.has_two_stores && self.rules.has(Rule::Poll));
-        if self.dirty || must_free || may_be_lost || self.mover.has_orders() || (polls && now >= self.poll_at) {
+        if self.dirty || must_free || may_be_lost || self.move_state.has_orders() || (polls && now >= self.poll_at) {
             self.dirty = false;
-            self.mover.take_next_order();
+            self.move_state.take_next_order();
             self.note_table_read();
             self.search(goal.floor, Search::Home);
         }

@@ -79,7 +79,7 @@ impl Evidence {
     pub(in crate::ring::lifecycle) fn gossip(&mut self, view: GossipView) {
         for (id, heard) in &mut self.heard {
             if let Some(member) = view.members.get(id) {
-                heard.departure = departure(member);
+                heard.departure = departure_from_verdict(member);
             }
         }
         self.gossip = view;
@@ -95,7 +95,7 @@ impl Evidence {
                 continue;
             };
             if self.heard.get(id).is_none_or(|heard| heard.timestamp != entry.timestamp) {
-                let departure = self.gossip.members.get(id).and_then(departure);
+                let departure = self.gossip.members.get(id).and_then(departure_from_verdict);
                 self.heard.insert(id.clone(), Heard { timestamp: entry.timestamp, at: watched, departure });
             }
         }
@@ -148,7 +148,7 @@ impl Evidence {
     }
 }
 
-const fn departure(member: &MemberStatus) -> Option<Departure> {
+const fn departure_from_verdict(member: &MemberStatus) -> Option<Departure> {
     match member.verdict {
         MemberVerdict::Alive | MemberVerdict::Suspected => None,
         MemberVerdict::Failed | MemberVerdict::Replaced => Some(Departure::Failed),

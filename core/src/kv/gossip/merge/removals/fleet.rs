@@ -108,7 +108,7 @@ impl GossipStore {
         drop(state);
 
         if has_changed {
-            self.change_rules(now, affects_own_types);
+            self.schedule_sweep_of_removals(now, affects_own_types);
         }
         if lacks_window {
             self.contents.lock().ledger.early_drops.clear();
@@ -125,7 +125,7 @@ impl GossipStore {
 
     /// Schedules a sweep and a new digest for every key that may have removals. A member that is another program
     /// does not affect the types that only Annulus receives.
-    fn change_rules(&mut self, now: Now, affects_own_types: bool) {
+    fn schedule_sweep_of_removals(&mut self, now: Now, affects_own_types: bool) {
         let state = self.contents.lock();
         let affected =
             state.entries.iter().filter(|(_, slot)| affects_own_types || !self.config.is_annulus_only(slot.route()));
