@@ -16,7 +16,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use actix::dev::ContextFut;
-use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Supervised};
+use actix::{Actor, ActorContext, Addr, AsyncContext, Context, SpawnHandle, Supervised};
 use annulus_core::backoff::Backoff;
 use parking_lot::Mutex;
 use rand::RngExt as _;
@@ -308,17 +308,17 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
 
     fn restart(&mut self) -> bool {
         let future = &mut self.future;
-        let spawned = future.ctx().spawn(actix::fut::ready(())).into_usize();
+        let last = future.ctx().spawn(actix::fut::ready(()));
         // `restart` calls the actor's `restarting`, which rebuilds it. If that panics, the next poll also panics and is
         // counted as a death.
         let connected = catch_unwind(AssertUnwindSafe(|| future.restart())).unwrap_or(true);
         // After a restart, actix numbers spawn handles from 1 again, but still applies the cancellations that were
         // pending before the crash. Those could cancel one of the restarted actor's first timers. Use up the old handle
         // numbers by spawning empty futures.
-        if spawned <= MAX_STARTUP_FUTURES {
-            for _ in 0..spawned {
-                self.future.ctx().spawn(actix::fut::ready(()));
-            }
+        let handles = std::iter::successors(Some(SpawnHandle::default()), |handle| Some(handle.next()));
+        let spawned = handles.take(MAX_STARTUP_FUTURES + 1).position(|handle| handle == last);
+        for _ in 0..spawned.unwrap_or(0) {
+            self.future.ctx().spawn(actix::fut::ready(()));
         }
         if connected {
             self.status.set_state(ActorState::Running);

@@ -141,6 +141,48 @@ fn a_stopped_guard_ends_and_closes_the_address() {
     });
 }
 
+/// Counts its running timers, each of which holds a clone of `token`. Cancels its timer before it panics.
+struct Canceller {
+    token: Arc<()>,
+    running: SpawnHandle,
+}
+
+impl Actor for Canceller {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        let token = self.token.clone();
+        self.running = ctx.run_interval(Duration::from_secs(3600), move |_, _| drop(token.clone()));
+    }
+}
+
+impl Supervised for Canceller {}
+
+impl Handler<Do> for Canceller {
+    type Result = u32;
+
+    fn handle(&mut self, what: Do, ctx: &mut Self::Context) -> u32 {
+        if matches!(what, Do::Panic) {
+            ctx.cancel_future(self.running);
+            panic!("asked to");
+        }
+        u32::try_from(Arc::strong_count(&self.token) - 1).unwrap()
+    }
+}
+
+/// The guard relies on how actix numbers its spawn handles, which actix does not document.
+#[test]
+fn a_cancellation_just_before_a_panic_does_not_cancel_a_timer_of_the_successor() {
+    run_local(async {
+        let (events, _seen) = mpsc::unbounded_channel();
+        let actor = Canceller { token: Arc::new(()), running: SpawnHandle::default() };
+        let status = ChildStatus::new("canceller");
+        let (address, _guarded) = spawn(&Env::default(), status, quick(), events, Context::new(), actor);
+        assert!(address.send(Do::Panic).await.is_err());
+        assert_eq!(address.send(Do::Count).await.unwrap(), 1, "the successor has exactly one timer");
+    });
+}
+
 /// A log subscriber that panics on every write.
 struct Unwritable;
 
