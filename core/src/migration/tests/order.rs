@@ -9,6 +9,7 @@ mod storage;
 mod world;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rand::RngExt as _;
 
@@ -19,12 +20,21 @@ use crate::test_support::seeds::{repetitions, replayed, seeds};
 
 const CHANGES: u8 = 8;
 
+/// Idle times between two changes. After the first, a delete takes the other store's entries for leftovers. After the
+/// second, the last flip no longer counts as recent.
+const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(11)];
+
 /// Returns a description of the first copy that lacks the last change of an entry, or has outlived the last delete.
 fn run(seed: u64, second: StoreKind, without: Option<OrderRule>) -> Result<(), String> {
     let mut fleet = Fleet::new(seed, second, without);
     let mut expected = BTreeMap::new();
     let mut is_deleted = true;
     for number in 0..CHANGES {
+        if number > 0 && fleet.random(|rng| rng.random_bool(0.05)) {
+            fleet.settle();
+            let pause = PAUSES[fleet.random(|rng| rng.random_range(0..PAUSES.len()))];
+            fleet.wait(pause);
+        }
         if number == 0 || fleet.random(|rng| rng.random_bool(0.2)) {
             fleet.flip_any();
         }
