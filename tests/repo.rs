@@ -209,7 +209,7 @@ fn kv_check_detects_every_form_of_upward_import() {
 const GOSSIP_LAYERS: [&str; 6] = ["state", "merge", "spread", "repair", "durability", "transfer"];
 
 /// The folders of the multi store, in the same order.
-const MIGRATION_LAYERS: [&str; 6] = ["model", "shared", "machines", "gates", "status", "core"];
+const MIGRATION_LAYERS: [&str; 7] = ["model", "shared", "machines", "gates", "status", "core", "procedures"];
 
 #[test]
 fn the_folders_of_the_gossip_store_import_in_one_direction() {
