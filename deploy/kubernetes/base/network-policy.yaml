@@ -1,5 +1,6 @@
-# Gossip can change the ring, so only other nodes may reach its port. The API is also open to Prometheus and to pods
-# with the label `annulus/client`. Kubernetes always allows traffic from the pod's own machine, such as probes.
+# Gossip can change the ring, so only other nodes may reach its port. The API is also open to pods in this namespace
+# with the label `annulus/client`, and to Prometheus in the namespace `monitoring`. Kubernetes always allows traffic
+# from the pod's own machine, such as probes.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -18,7 +19,8 @@ spec:
         - { port: http, protocol: TCP }
     - from:
         - podSelector: { matchExpressions: [{ key: annulus/client, operator: Exists }] }
-        - namespaceSelector: {}
+        # Name your Prometheus's namespace here. Anyone who can create a pod there can give it this label.
+        - namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: monitoring } }
           podSelector: { matchLabels: { app.kubernetes.io/name: prometheus } }
       ports:
         - { port: http, protocol: TCP }
