@@ -269,6 +269,9 @@ section! {
         /// File with the admin token, which requests need to make changes. Reloaded when it changes. If empty, changes
         /// are allowed only from loopback, and only if listen is a loopback address.
         pub admin_token_file: String,
+        /// Also require the admin token to read values and the names of their keys. Probes, metrics, rings and the
+        /// fleet's status stay open. Needs admin_token_file.
+        pub protect_values: bool,
         /// Host header values to accept besides IP addresses and localhost. *.example.com matches all subdomains.
         /// /live, /ready and /metrics accept any host.
         #[serde(deserialize_with = "units::list")]

@@ -32,6 +32,7 @@ mod blocking;
 mod bound_store;
 mod builder;
 mod departure;
+mod disclosure;
 pub(crate) mod durability;
 mod error;
 mod events;

@@ -4,5 +4,7 @@ mod api;
 mod browser;
 mod example_servers;
 mod malformed_requests;
+mod origins;
 mod pages;
+mod protected_values;
 mod shards;

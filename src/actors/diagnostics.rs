@@ -1,5 +1,6 @@
 //! Node events, active problems, and the detectors that raise them.
 
+pub(crate) mod disclosure;
 mod event_log;
 pub(crate) mod events;
 pub(crate) mod explanation;

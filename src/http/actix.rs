@@ -5,7 +5,7 @@
 use std::io;
 use std::net::IpAddr;
 
-use ::http::Request;
+use ::http::{Request, Version};
 use actix_web::body::{BodyStream, EitherBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::StatusCode;
@@ -16,10 +16,11 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Body as _, Frame};
 
 use super::api::Api;
-use super::auth::caller::Caller;
+use super::auth::caller::{Caller, OverTls};
 use super::call::wants_page;
 use super::error::ApiError;
 use super::pages::redirect_to_directory;
+use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::node::Node;
 
 /// Returns a scope with the node's pages and API. It can be mounted under any path.
@@ -78,11 +79,13 @@ fn path_below_scopes(request: &HttpRequest) -> Option<&str> {
 /// Converts the request for [`Api`], with the path made relative to the scope.
 fn convert_request(request: &HttpRequest, payload: web::Payload) -> Result<ConvertedRequest, ::http::Error> {
     let path = path_below_scopes(request).unwrap_or("/");
-    let target = match request.uri().query() {
-        Some(query) => format!("{path}?{query}"),
-        None => path.to_owned(),
-    };
-    let mut translated = Request::builder().method(request.method().as_str()).uri(target);
+    let uri = request.uri();
+    // HTTP/2 has the host in the target. In earlier versions, a host there is a sign of a proxy.
+    let origin = uri.authority().map(|authority| format!("{}://{authority}", uri.scheme_str().unwrap_or("http")));
+    let query = uri.query().map(|query| format!("?{query}"));
+    let target = format!("{}{path}{}", origin.unwrap_or_default(), query.unwrap_or_default());
+    let version = convert_version(request.version());
+    let mut translated = Request::builder().method(request.method().as_str()).uri(target).version(version);
     for (name, value) in request.headers() {
         translated = translated.header(name.as_str(), value.as_bytes());
     }
@@ -90,8 +93,21 @@ fn convert_request(request: &HttpRequest, payload: web::Payload) -> Result<Conve
         let listener: IpAddr = request.app_config().local_addr().ip();
         translated = translated.extension(Caller { peer: peer.ip(), listener });
     }
+    if request.app_config().secure() {
+        translated = translated.extension(OverTls);
+    }
     let frames = payload.map(|part| part.map(Frame::data).map_err(io::Error::other));
     translated.body(StreamBody::new(frames.boxed_local()))
+}
+
+fn convert_version(version: actix_web::http::Version) -> Version {
+    match version {
+        actix_web::http::Version::HTTP_3 => Version::HTTP_3,
+        actix_web::http::Version::HTTP_2 => Version::HTTP_2,
+        actix_web::http::Version::HTTP_11 => Version::HTTP_11,
+        actix_web::http::Version::HTTP_10 => Version::HTTP_10,
+        _ => Version::HTTP_09,
+    }
 }
 
 /// Middleware that responds with 503 until the node is ready, and again once it starts leaving.
@@ -116,7 +132,7 @@ pub async fn until_ready<B: MessageBody + 'static>(
     match node.ready() {
         Ok(()) => Ok(next.call(request).await?.map_into_left_body()),
         Err(reasons) => {
-            let reasons: Vec<String> = reasons.iter().map(ToString::to_string).collect();
+            let reasons = Disclosure::without_token(&node.config().http).describe_not_ready(reasons);
             let refused = HttpResponse::ServiceUnavailable().body(reasons.join("\n"));
             Ok(request.into_response(refused).map_into_right_body())
         }

@@ -68,7 +68,7 @@ impl Api {
     }
 
     /// Creates the API for a node with the given access policy. While the API exists, the node reloads the token file
-    /// every five seconds and on [`Node::reload`].
+    /// every five seconds and on [`Node::reload`]. `http.protect_values` comes from the node's configuration.
     #[must_use]
     pub fn with_admin(node: Node, admin: Admin) -> Self {
         admin.spawn_token_reloader(&node);
@@ -129,6 +129,10 @@ impl Api {
         let handler = found.route.handler(&head.method)?;
         if !found.route.is_probe() {
             self.shared.admin.check_host(head)?;
+        }
+        let node = &self.shared.node;
+        if found.route.shows_values() && node.config().http.protect_values {
+            self.shared.admin.check_read(head, node.env().now())?;
         }
         let body = if matches!(head.method, Method::GET | Method::HEAD) {
             Bytes::new()

@@ -9,10 +9,11 @@ use ::http::request::Parts;
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::auth::caller::OverTls;
+use super::auth::caller::{OverTls, is_from_other_origin, is_from_unknown_page};
 use super::auth::session::Visitor;
 use super::error::ApiError;
 use super::state::ApiShared;
+use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::node::Node;
 
 /// An authorised request.
@@ -65,6 +66,32 @@ impl Call {
     /// Returns the client's permissions.
     pub(super) fn visitor(&self) -> &Visitor {
         self.visitor.get_or_init(|| self.shared.admin.visitor(&self.head, self.node().env().now()))
+    }
+
+    /// Returns how much the client may see.
+    pub(super) fn disclosure(&self) -> Disclosure {
+        let without_token = Disclosure::without_token(&self.node().config().http);
+        let has_token = || self.shared.admin.check_read(&self.head, self.node().env().now()).is_ok();
+        if without_token.hides_values() && has_token() { Disclosure::Everything } else { without_token }
+    }
+
+    /// Rejects a request from another origin's page. Call it for a `GET` that does more than read this node's state,
+    /// because any page can make a browser send a `GET`.
+    pub(super) fn refuse_other_origins(&self) -> Result<(), ApiError> {
+        if is_from_other_origin(&self.head) {
+            return Err(ApiError::forbidden("a web page from another origin may not send this request"));
+        }
+        Ok(())
+    }
+
+    /// Like [`Call::refuse_other_origins`], but also rejects a browser that does not report the origin.
+    pub(super) fn refuse_other_and_unknown_origins(&self) -> Result<(), ApiError> {
+        if is_from_unknown_page(&self.head) {
+            return Err(ApiError::forbidden(
+                "this request may come from another origin's page; send it without a browser",
+            ));
+        }
+        self.refuse_other_origins()
     }
 
     pub(super) fn over_tls(&self) -> bool {

@@ -75,6 +75,15 @@ pub(super) struct WithDurability<T> {
     pub(super) durability: Option<Durability>,
 }
 
+/// A response that may lack the texts that can name keys (`http.protect_values`).
+#[derive(Serialize)]
+pub(super) struct WithValuesHidden<T> {
+    #[serde(flatten)]
+    pub(super) body: T,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) values_hidden: bool,
+}
+
 /// The response to a change, with a warning about its effects.
 #[derive(Serialize, Deserialize)]
 pub struct WithWarning<T> {

@@ -45,7 +45,10 @@ enum Kind {
     Login,
     /// Like `Standard`, but accepts a larger body.
     Import,
-    /// Like `Standard`, but the handler has no deadline. It fails by itself when its work stops advancing.
+    /// Like `Standard`, but the response can show values or their keys, so `http.protect_values` requires the token.
+    /// Other routes must pass such content through [`Call::disclosure`].
+    Values,
+    /// Like `Values`, but the handler has no deadline. It fails by itself when its work stops advancing.
     Long,
 }
 
@@ -58,6 +61,9 @@ macro_rules! kind {
     };
     (import) => {
         Kind::Import
+    };
+    (values) => {
+        Kind::Values
     };
     (long) => {
         Kind::Long
@@ -95,8 +101,8 @@ pub static ROUTES: &[Route] = routes! {
     "/metrics" "metrics, as Prometheus text or OpenMetrics" { GET health::metrics } probe
     "/memberlist" "members page; JSON as /api/v1/members" { GET pages::members::list }
     "/api/v1/members" "members of the gossip cluster" { GET members::list }
-    "/api/v1/messages" "list or clear the gossip message history" { GET messages::list, DELETE messages::forget }
-    "/api/v1/messages/{id}" "one gossip message with its content" { GET messages::show }
+    "/api/v1/messages" "list or clear the gossip message history" { GET messages::list, DELETE messages::forget } values
+    "/api/v1/messages/{id}" "one gossip message with its content" { GET messages::show } values
     "/api/v1/summary" "summary of this node" { GET fleet::summary }
     "/api/v1/fleet" "summaries of all nodes, collected by this node" { GET fleet::fleet }
     "/api/v1/label" "cluster labels sent by this node and the members" { GET labels::status }
@@ -134,32 +140,34 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/shards/leases" "move the leases to another store (PUT), or cancel the move (DELETE)" {
         PUT shards::move_leases, DELETE shards::cancel_lease_move
     }
-    "/api/v1/kv" "list or watch the store's keys" { GET kv::list }
-    "/api/v1/kv/{key*}" "read, watch, write or delete a key" { GET kv::get, PUT kv::put, DELETE kv::delete }
+    "/api/v1/kv" "list or watch the store's keys" { GET kv::list } values
+    "/api/v1/kv/{key*}" "read, watch, write or delete a key" { GET kv::get, PUT kv::put, DELETE kv::delete } values
     "/api/v1/catch-up" "progress of catching up on values; request keys by name (POST), or stop waiting (DELETE)" {
         GET catch_up::show, POST catch_up::fetch, DELETE catch_up::skip
-    }
-    "/api/v1/export" "a backup of the application's values" { GET backup::export }
+    } values
+    "/api/v1/export" "a backup of the application's values" { GET backup::export } values
     "/api/v1/import" "add or replace keys from a backup" { POST backup::import } import
-    "/store" "key list page; JSON as /api/v1/kv" { GET pages::store::list }
-    "/store/{key*}" "key page; JSON as /api/v1/kv/{key}" { GET pages::store::show, POST pages::store::write }
+    "/store" "key list page; JSON as /api/v1/kv" { GET pages::store::list } values
+    "/store/{key*}" "key page; JSON as /api/v1/kv/{key}" { GET pages::store::show, POST pages::store::write } values
     "/migration" "migration page; JSON as /api/v1/migration" {
         GET pages::migration::status, POST pages::migration::guide::submit
-    }
-    "/api/v1/migration" "migration status" { GET migration::status }
-    "/api/v1/migration/history" "migration steps and mirror lag since the node started" { GET migration::history }
+    } values
+    "/api/v1/migration" "migration status" { GET migration::status } values
+    "/api/v1/migration/history" "migration steps and mirror lag since the node started" {
+        GET migration::history
+    } values
     "/api/v1/migration/parity" "compare the two stores" { GET migration::parity } long
     "/api/v1/migration/inventory" "the amount of data to migrate, and whether it fits" { GET migration::inventory } long
     "/api/v1/migration/progress" "progress of the work on all keys" { GET migration::progress }
     "/api/v1/migration/preflight" "whether a flip is safe, and its blockers" { GET migration::preflight }
-    "/api/v1/migration/retirement" "remaining uses of the old store" { GET migration::retirement }
+    "/api/v1/migration/retirement" "remaining uses of the old store" { GET migration::retirement } values
     "/api/v1/migration/restore" "copy missing data from the secondary store to the primary" { POST migration::restore }
     "/api/v1/migration/resolve" "keep one store's version of a key, or discard the key" { POST migration::resolve }
     "/api/v1/migration/forget" "declare that a vanished node has stopped for good" { POST migration::forget }
     "/api/v1/migration/guide" "guided migration status, or move the fleet to another stage" {
         GET migration::guide, POST migration::lead
-    }
-    "/api/v1/migration/log" "decision log of the guided migration" { GET migration::log }
+    } values
+    "/api/v1/migration/log" "decision log of the guided migration" { GET migration::log } values
     "/actors" "actors page; JSON as /api/v1/actors" {
         GET pages::actors::list, POST pages::actors::drill
     }
@@ -247,6 +255,10 @@ impl Route {
     /// Returns `true` if the route accepts a form from unauthenticated clients.
     pub(super) fn is_login(&self) -> bool {
         self.kind == Kind::Login
+    }
+
+    pub(super) fn shows_values(&self) -> bool {
+        matches!(self.kind, Kind::Values | Kind::Long)
     }
 
     pub(super) fn is_long(&self) -> bool {

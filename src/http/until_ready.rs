@@ -7,6 +7,7 @@ use futures_util::future::{Either, Ready, ready};
 use tower_layer::Layer;
 use tower_service::Service;
 
+use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::node::Node;
 
 /// A `tower` layer that responds with 503 until the node is ready, and again once it starts leaving. The response body
@@ -58,7 +59,7 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let Err(reasons) = self.node.ready() else { return Either::Right(self.inner.call(request)) };
-        let reasons: Vec<String> = reasons.iter().map(ToString::to_string).collect();
+        let reasons = Disclosure::without_token(&self.node.config().http).describe_not_ready(reasons);
         let mut response = ::http::Response::new(R::from(reasons.join("\n")));
         *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
         Either::Left(ready(Ok(response)))

@@ -10,6 +10,7 @@ use annulus_core::wording::{list_names, rounded_duration};
 use serde::{Deserialize, Serialize};
 
 use super::{Node, NotReady, Problem, durability, readiness};
+use crate::actors::diagnostics::disclosure::Disclosure;
 pub use crate::actors::diagnostics::notices::Notice;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::{no_seeds, notices};
@@ -53,7 +54,12 @@ impl Node {
     /// [`Node::ready`] for that.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
-        of(&self.system)
+        self.verdict_with(Disclosure::Everything)
+    }
+
+    /// Like [`Node::verdict`], for a client that may not see everything.
+    pub(crate) fn verdict_with(&self, disclosure: Disclosure) -> Verdict {
+        of(&self.system, disclosure)
     }
 }
 
@@ -65,7 +71,7 @@ struct Finding {
     command: String,
 }
 
-pub(super) fn of(system: &System) -> Verdict {
+pub(super) fn of(system: &System, disclosure: Disclosure) -> Verdict {
     let rings: Vec<RingVerdict> = system.rings.iter().map(|ring| ring.shared.verdict()).collect();
     let describe = |ring: &RingVerdict| match rings.len() {
         1 => ring.summary.clone(),
@@ -80,7 +86,7 @@ pub(super) fn of(system: &System) -> Verdict {
     let mut findings: Vec<Finding> = rings.iter().filter(|ring| ring.health != Health::Healthy).map(of_ring).collect();
     let problems = system.events.current_problems();
     findings.extend(of_problems(&problems));
-    let missing = readiness::missing(system);
+    let missing: Vec<_> = readiness::missing(system).into_iter().map(|reason| disclosure.not_ready(reason)).collect();
     let is_catching_up =
         |reason: &&NotReady| matches!(reason, NotReady::CatchingUp { .. } | NotReady::Restoring { .. });
     let is_starting = findings.iter().any(|finding| finding.starting);
@@ -106,7 +112,7 @@ pub(super) fn of(system: &System) -> Verdict {
         summary,
         next_command: worst.map(|finding| finding.command),
         rings,
-        notices: notices(system),
+        notices: notices(system).into_iter().map(|notice| disclosure.notice(notice)).collect(),
     }
 }
 

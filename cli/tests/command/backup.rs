@@ -5,6 +5,7 @@ mod foreign_files;
 mod limits;
 mod merge;
 mod names;
+mod protected;
 mod put;
 mod raw;
 mod recurse;

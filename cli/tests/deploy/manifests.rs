@@ -119,7 +119,7 @@ fn selectors_services_and_ports_are_consistent_in_every_kustomization() {
     assert!(kit.len() > 15, "{:?}", kit.keys());
     let components = kustomizations("Component");
     let with_component: Vec<_> = components.iter().map(|one| render_text(&shown_in_head(one)).unwrap()).collect();
-    assert_eq!(components, ["embedded", "namespace-label", "pinned-zones", "sidecar"]);
+    assert_eq!(components, ["embedded", "namespace-label", "pinned-zones", "protect-values", "sidecar"]);
     for pod in with_component.iter().flat_map(|rendered| rendered.pods("10.0.0.5", &BTreeMap::from(SECRETS))) {
         // The header comment of the `embedded` component tells servers to read these files, so they must exist.
         let files = ["/etc/annulus/annulus.yaml", "/etc/annulus/store.yaml"];
@@ -177,6 +177,18 @@ fn selectors_services_and_ports_are_consistent_in_every_kustomization() {
 }
 
 #[test]
+fn network_policies_admit_only_one_other_namespace() {
+    let Some(kit) = kit() else { return };
+    let monitoring = json!({ "matchLabels": { "kubernetes.io/metadata.name": "monitoring" } });
+    for (folder, rendered) in kit {
+        let rules = rendered.of_kind("NetworkPolicy").flat_map(|policy| policy["spec"]["ingress"].as_array().unwrap());
+        let peers = rules.flat_map(|rule| rule["from"].as_array().unwrap());
+        let namespaces: Vec<_> = peers.filter_map(|peer| peer.get("namespaceSelector")).collect();
+        assert_eq!(namespaces, [&monitoring], "{folder}");
+    }
+}
+
+#[test]
 fn manifests_match_the_agents_config_ports_and_routes() {
     let Some(kit) = kit() else { return };
     let secrets = BTreeMap::from(SECRETS);
@@ -193,6 +205,7 @@ fn manifests_match_the_agents_config_ports_and_routes() {
             let warnings = config.warnings();
             assert!(warnings.is_empty(), "{folder}: {warnings:?}");
             assert_eq!(config.node.id, name);
+            assert!(!config.http.protect_values, "{folder} would lock out a running fleet's readers");
             assert!(name.ends_with(&format!("{}-0", config.node.zone)) && !config.node.zone.is_empty(), "{name}");
             assert_eq!(config.node.address, "10.0.0.5:9095");
             let gossip = u64::from(config.memberlist.bind_port);
@@ -417,11 +430,14 @@ fn readme_example_renders_and_every_secret_and_folder_is_documented() {
     let Some(kit) = kit() else { return };
     let readme = fs::read_to_string(root().join("deploy/README.md")).unwrap();
     let blocks: Vec<_> = readme.split("```yaml\n").skip(1).map(|rest| rest.split_once("```").unwrap().0).collect();
-    let shown = blocks.iter().find(|text| text.contains("resources:")).expect("an example kustomization");
-    let rendered = render_text(shown).unwrap();
-    assert!(!differences(&kit["base"], &rendered).is_empty());
-    for pod in rendered.pods("10.0.0.5", &BTreeMap::from(SECRETS)) {
-        load(pod);
+    let examples: Vec<_> = blocks.iter().filter(|text| text.contains("resources:")).collect();
+    assert!(!examples.is_empty());
+    for shown in examples {
+        let rendered = render_text(shown).unwrap();
+        assert!(!differences(&kit["base"], &rendered).is_empty());
+        for pod in rendered.pods("10.0.0.5", &BTreeMap::from(SECRETS)) {
+            assert!(load(pod).http.protect_values, "{shown}");
+        }
     }
     for (key, _) in SECRETS {
         assert!(readme.contains(&format!("{key}=")), "deploy/README.md does not say how the secret gets its {key}");

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use annulus_core::clock::Now;
 use parking_lot::Mutex;
 
+use super::disclosure::is_without_values;
 use super::events::NodeEvent;
 
 /// How long a change is kept.
@@ -43,6 +44,8 @@ pub(crate) struct Change {
     pub(crate) subjects: Vec<String>,
     /// The number of subjects that are not named.
     pub(crate) more: usize,
+    /// Whether the title or a subject can name a key of the application.
+    pub(crate) can_name_keys: bool,
 }
 
 /// The changes within [`WINDOW`].
@@ -67,8 +70,12 @@ struct Entries {
 }
 
 impl History {
-    /// Records a change. `subject` may be empty.
+    /// Records a change that names no key of the application. `subject` may be empty.
     pub(crate) fn record(&self, now: Now, impact: Impact, title: &str, subject: &str) {
+        self.insert(now, impact, title, subject, false);
+    }
+
+    fn insert(&self, now: Now, impact: Impact, title: &str, subject: &str, can_name_keys: bool) {
         let title = truncate(title);
         let subject = truncate(subject);
         let mut entries = self.0.lock();
@@ -86,7 +93,14 @@ impl History {
             }
         }
         let subjects = if subject.is_empty() { Vec::new() } else { vec![subject.to_owned()] };
-        entries.changes.push_front(Change { at: now, impact, title: title.to_owned(), subjects, more: 0 });
+        entries.changes.push_front(Change {
+            at: now,
+            impact,
+            title: title.to_owned(),
+            subjects,
+            more: 0,
+            can_name_keys,
+        });
         if entries.changes.len() > MAX_ENTRIES {
             entries.dropped = entries.changes.pop_back().map(|change| change.at.mono);
         }
@@ -94,7 +108,12 @@ impl History {
 
     /// Records an event, unless it is routine. The ring watcher records changes of instances, with their IDs.
     pub(super) fn record_event(&self, now: Now, event: &NodeEvent) {
-        let record = |impact, title: &str, subject: &str| self.record(now, impact, title, subject);
+        let can_name_keys = match event {
+            NodeEvent::EntriesRefused { .. } | NodeEvent::Migration { .. } => true,
+            NodeEvent::ProblemBegan { code, .. } | NodeEvent::ProblemEnded { code, .. } => !is_without_values(code),
+            _ => false,
+        };
+        let record = |impact, title: &str, subject: &str| self.insert(now, impact, title, subject, can_name_keys);
         match event {
             NodeEvent::MemberJoined { name } => record(Impact::Good, "Joined the gossip cluster", name),
             NodeEvent::MemberSuspected { name } => record(Impact::Warning, "Stopped responding to probes", name),

@@ -1,4 +1,4 @@
-//! Access control: the `Host` check, and authorisation of changes.
+//! Access control: the `Host` check, and authorisation of changes and of protected reads.
 //!
 //! Changes need the admin token. If no token is configured, they must come from this host (see
 //! [`caller`](super::caller)).
@@ -154,6 +154,20 @@ impl Admin {
             Rule::Token(_) => Err(ApiError::forbidden("the admin token is incorrect")),
             Rule::DenyAll(reason) => Err(ApiError::forbidden(format!("changes are disabled: {reason}"))),
             Rule::Local => Err(ApiError::forbidden("there is no admin token: http.admin_token_file is not set")),
+        }
+    }
+
+    /// Checks that the request may read values and their keys under `http.protect_values`.
+    pub(crate) fn check_read(&self, head: &Parts, now: Now) -> Result<(), ApiError> {
+        let rule = "this node shows values and their keys only with the admin token (http.protect_values)";
+        match &**self.0.rule.load() {
+            Rule::Token(_) if self.session(&head.headers, now).is_some() => Ok(()),
+            Rule::Token(_) => self.check_change(head).map_err(|refused| ApiError {
+                message: format!("{rule}: send `Authorization: Bearer TOKEN`"),
+                ..refused
+            }),
+            Rule::DenyAll(reason) => Err(ApiError::forbidden(format!("{rule}, but {reason}"))),
+            Rule::Local => Err(ApiError::forbidden(format!("{rule}, but http.admin_token_file is not set"))),
         }
     }
 

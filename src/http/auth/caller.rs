@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use ::http::header::{HOST, HeaderName, ORIGIN};
+use ::http::header::{ACCEPT_LANGUAGE, HOST, HeaderName, ORIGIN, USER_AGENT};
 use ::http::request::Parts;
 use ::http::{HeaderMap, Method, Request, Version};
 use bytes::Bytes;
@@ -25,6 +25,9 @@ pub struct Caller {
     /// The address that the server is bound to, which may be unspecified (`0.0.0.0` or `::`).
     pub listener: IpAddr,
 }
+
+/// The header in which a browser reports where a request originates.
+const SEC_FETCH_SITE: &str = "sec-fetch-site";
 
 /// Request extension that marks a request received over TLS.
 #[derive(Clone, Copy, Debug)]
@@ -64,9 +67,25 @@ pub(crate) fn non_local_reason(head: &Parts) -> Option<&'static str> {
 /// loopback name or address, which DNS rebinding cannot imitate.
 fn is_same_origin(head: &Parts) -> bool {
     let Some(origin) = single_header(&head.headers, &ORIGIN) else { return true };
-    let authority = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
-    let Some(authority) = authority else { return false };
+    let Some(authority) = authority_of(origin) else { return false };
     Host::parse(authority) == Some(Host::Local) && host(head) == authority
+}
+
+fn authority_of(origin: &str) -> Option<&str> {
+    origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"))
+}
+
+/// Returns `true` if the browser reports that a page from another origin sent the request.
+pub(crate) fn is_from_other_origin(head: &Parts) -> bool {
+    let origin = single_header(&head.headers, &ORIGIN);
+    is_cross_site(head) || origin.is_some_and(|origin| authority_of(origin) != Some(host(head)))
+}
+
+/// Returns `true` if a browser sent the request without reporting where it originates, as browsers do for a `GET` over
+/// plain HTTP to another host. A page can remove neither of the two headers that identify the browser.
+pub(crate) fn is_from_unknown_page(head: &Parts) -> bool {
+    let has_browser_name = head.headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
+    has_browser_name && head.headers.contains_key(ACCEPT_LANGUAGE) && !head.headers.contains_key(SEC_FETCH_SITE)
 }
 
 /// Returns the `Host` header or the HTTP/2 authority. Returns an empty string if the header is missing or repeated.
@@ -91,7 +110,7 @@ fn is_forwarded(head: &Parts) -> bool {
 
 /// Returns `true` if the browser reports that another site's page sent the request.
 fn is_cross_site(head: &Parts) -> bool {
-    head.headers.get_all("sec-fetch-site").iter().any(|value| value != "same-origin" && value != "none")
+    head.headers.get_all(SEC_FETCH_SITE).iter().any(|value| value != "same-origin" && value != "none")
 }
 
 /// Returns the value of a header that should appear once, or `None` if it is absent. A repeated or non-text header

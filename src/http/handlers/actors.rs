@@ -4,11 +4,17 @@ use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::{Response, json};
 use crate::http::types::{Actors, Drill};
-use crate::node::{Fault, Node};
+use crate::node::{ActorStatus, Fault, Node};
 
 pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
     let uptime_ms = u64::try_from(call.node().uptime().as_millis()).unwrap_or(u64::MAX);
-    Ok(json(&Actors { actors: call.node().actors(), uptime_ms }))
+    Ok(json(&Actors { actors: statuses(&call), uptime_ms }))
+}
+
+/// Returns the actors as the client may see them.
+pub(in crate::http) fn statuses(call: &Call) -> Vec<ActorStatus> {
+    let disclosure = call.disclosure();
+    call.node().actors().into_iter().map(|actor| disclosure.actor(actor)).collect()
 }
 
 pub(crate) async fn drill(call: Call) -> Result<Response, ApiError> {

@@ -23,6 +23,7 @@ pub(crate) async fn export(call: Call) -> Result<Response, ApiError> {
     let prefix = call.parameter("prefix").unwrap_or_default().to_owned();
     // Only the client knows whether the backup reached its file, and a backup job may have no right to write.
     if call.flag("saved")? {
+        call.refuse_other_and_unknown_origins()?;
         call.node().export_saved(&prefix);
         return Ok(json(&serde_json::Map::new()));
     }

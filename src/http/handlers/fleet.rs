@@ -15,9 +15,12 @@ use futures_util::{StreamExt, stream};
 
 use super::health::state;
 use super::members::{membership, observers};
+use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::extended::{Durability, FleetDurability, WithDurability, WithObservers, WithRoster, WithVerdict};
+use crate::http::extended::{
+    Durability, FleetDurability, WithDurability, WithObservers, WithRoster, WithValuesHidden, WithVerdict,
+};
 use crate::http::response::{Response, add_store_names, json, json_with_names};
 use crate::http::state::FleetCache;
 use crate::http::types::{Fleet, FleetNode, Health, MemberState, RingSummary, Summary, Verdict};
@@ -53,19 +56,42 @@ struct SummaryResponse {
     #[serde(default)]
     store_names: StoreNames,
     durability: Option<Durability>,
+    #[serde(default)]
+    values_hidden: bool,
+}
+
+impl SummaryResponse {
+    /// Hides the texts that the other node has not hidden itself, because it lacks `http.protect_values`.
+    fn disclosed(mut self, disclosure: Disclosure) -> Self {
+        if !self.values_hidden {
+            self.summary.body = disclosed(self.summary.body, disclosure);
+            if let Some(verdict) = &mut self.summary.verdict {
+                verdict.summary = disclosure.text(std::mem::take(&mut verdict.summary));
+            }
+        }
+        self
+    }
 }
 
 /// Returns this node's summary.
 pub(crate) async fn summary(call: Call) -> Result<Response, ApiError> {
     let node = call.node();
-    let body = WithDurability { body: summary_of(node), durability: node.durability() };
-    Ok(json_with_names(&WithVerdict { body, verdict: Some(node.verdict()) }, node.store_names()))
+    let disclosure = call.disclosure();
+    let body = WithDurability { body: disclosed(summary_of(node), disclosure), durability: node.durability() };
+    let body = WithValuesHidden { body, values_hidden: disclosure.hides_values() };
+    Ok(json_with_names(&WithVerdict { body, verdict: Some(node.verdict_with(disclosure)) }, node.store_names()))
 }
 
 /// Returns the summaries of all nodes.
 pub(crate) async fn fleet(call: Call) -> Result<Response, ApiError> {
-    let fleet = call.shared.fleet.query(call.node()).await;
-    let (verdict, roster) = call.shared.fleet.evaluate(call.node(), &fleet);
+    let disclosure = call.disclosure();
+    let mut fleet = call.shared.fleet.query(call.node()).await;
+    if disclosure.hides_values() {
+        for one in &mut Arc::make_mut(&mut fleet).nodes {
+            one.summary = one.summary.take().map(|summary| disclosed(summary, disclosure));
+        }
+    }
+    let (verdict, roster) = call.shared.fleet.evaluate(call.node(), &fleet, disclosure);
     let durability = FleetDurability::clone(&call.shared.fleet.durability.load());
     let body = WithRoster { fleet: &*fleet, roster: Some(roster), durability };
     let response = WithVerdict { body, verdict: Some(verdict) };
@@ -83,12 +109,15 @@ pub(crate) async fn fleet(call: Call) -> Result<Response, ApiError> {
 
 impl FleetCache {
     /// Queries all nodes, unless the cached result is fresh. Concurrent callers share one query.
+    ///
+    /// The result has this node's whole summary. Other nodes' summaries are as a client without the token may see them.
     pub(crate) async fn query(&self, node: &Node) -> Arc<Fleet> {
         let _turn = self.query_lock.lock().await;
         if let Some(fleet) = self.fresh(node) {
             return fleet;
         }
         let deadline = tokio::time::Instant::now() + QUERY_TIMEOUT;
+        let disclosure = Disclosure::without_token(&node.config().http);
         let membership = membership(node);
         let members = membership.members;
         let unseen = membership.unseen;
@@ -101,7 +130,7 @@ impl FleetCache {
                     let answer = self.client.get_json::<SummaryResponse>(&node.config().http, url, PATH);
                     match tokio::time::timeout_at(deadline, answer).await {
                         Ok(Ok(response)) => match wrong_responder(node, &member.name, &response.summary.body) {
-                            None => (Some(response), None),
+                            None => (Some(response.disclosed(disclosure)), None),
                             error => (None, error),
                         },
                         Ok(Err(error)) => (None, Some(error)),
@@ -161,8 +190,8 @@ impl FleetCache {
     }
 
     /// Returns the fleet's verdict, and the list of all its nodes.
-    pub(crate) fn evaluate(&self, node: &Node, fleet: &Fleet) -> (Verdict, Vec<ListedNode>) {
-        let mut verdict = self.verdict(node, fleet);
+    pub(crate) fn evaluate(&self, node: &Node, fleet: &Fleet, disclosure: Disclosure) -> (Verdict, Vec<ListedNode>) {
+        let mut verdict = self.verdict(node, fleet, disclosure);
         let roster = roster::list(node, fleet, &verdict);
         // Unlike a ring's verdict, the roster also matches members that are not named after their instance.
         let unreachable = roster.iter().find(|one| one.state == NodeState::Unreachable);
@@ -183,8 +212,8 @@ impl FleetCache {
 
     /// Returns the health verdict of the whole fleet. This is this node's own verdict, unless the other nodes' results
     /// in `fleet` show something worse.
-    fn verdict(&self, node: &Node, fleet: &Fleet) -> Verdict {
-        let mut verdict = node.verdict();
+    fn verdict(&self, node: &Node, fleet: &Fleet, disclosure: Disclosure) -> Verdict {
+        let mut verdict = node.verdict_with(disclosure);
         if fleet.wrong == [PENDING] {
             return verdict;
         }
@@ -293,6 +322,12 @@ fn summary_of(node: &Node) -> Summary {
         problems: node.problems(),
         preflight: node.preflight(),
     }
+}
+
+fn disclosed(summary: Summary, disclosure: Disclosure) -> Summary {
+    let problems = disclosure.problems(summary.problems);
+    let preflight = summary.preflight.map(|preflight| disclosure.preflight(preflight));
+    Summary { problems, preflight, ..summary }
 }
 
 /// Describes the nodes that did not respond, and any disagreement about rings or stores.

@@ -33,7 +33,9 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) async fn live(call: Call) -> Result<Response, ApiError> {
     Ok(match timeout(LIVENESS_TIMEOUT, call.node().pulse()).await {
         Ok(Ok(()) | Err(Exit::Stopped)) => text("live"),
-        Ok(Err(Exit::Failed { actor, cause })) => unavailable(format!("the node has failed: {actor}: {cause}")),
+        Ok(Err(Exit::Failed { actor, cause })) => {
+            unavailable(format!("the node has failed: {actor}: {}", call.disclosure().text(cause)))
+        }
         Err(_) => unavailable(format!(
             "the node's thread has been blocked for {} s, so peers will see this node as dead; check for a codec that \
              blocks",
@@ -43,9 +45,11 @@ pub(crate) async fn live(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(crate) async fn ready(call: Call) -> Result<Response, ApiError> {
-    let reasons: Vec<_> = call.node().ready().err().unwrap_or_default().iter().map(ToString::to_string).collect();
+    let disclosure = call.disclosure();
+    let reasons = disclosure.describe_not_ready(call.node().ready().err().unwrap_or_default());
+    let problems = disclosure.problems(call.node().problems());
     // List only warnings here, because problems of severity `not_ready` are already in `reasons`.
-    let warnings = call.node().problems().into_iter().filter(|problem| problem.severity == Severity::Warning);
+    let warnings = problems.into_iter().filter(|problem| problem.severity == Severity::Warning);
     // Omit the problems about the ring as a whole: this node's readiness response must not change because other
     // instances died.
     let of_ring =
@@ -61,12 +65,13 @@ pub(crate) async fn ready(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(crate) async fn problems(call: Call) -> Result<Response, ApiError> {
-    let body = Problems { problems: call.node().problems() };
-    Ok(json(&WithVerdict { body, verdict: Some(call.node().verdict()) }))
+    let disclosure = call.disclosure();
+    let body = Problems { problems: disclosure.problems(call.node().problems()) };
+    Ok(json(&WithVerdict { body, verdict: Some(call.node().verdict_with(disclosure)) }))
 }
 
 pub(crate) async fn verdict(call: Call) -> Result<Response, ApiError> {
-    Ok(json(&call.node().verdict()))
+    Ok(json(&call.node().verdict_with(call.disclosure())))
 }
 
 pub(crate) async fn metrics(call: Call) -> Result<Response, ApiError> {

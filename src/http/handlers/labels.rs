@@ -15,6 +15,7 @@ pub(crate) async fn status(call: Call) -> Result<Response, ApiError> {
 
 pub(crate) async fn plan(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&["to"])?;
+    call.refuse_other_origins()?;
     let to = call.parameter("to").map(Label::new).transpose();
     let to = to.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let plan = call.node().plan_label(to).await;

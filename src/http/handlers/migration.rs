@@ -50,10 +50,12 @@ pub(crate) async fn progress(call: Call) -> Result<Response, ApiError> {
 
 pub(crate) async fn inventory(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
+    call.refuse_other_origins()?;
     Ok(json(&call.node().inventory().await.ok_or_else(single_store_error)??))
 }
 
 pub(crate) async fn parity(call: Call) -> Result<Response, ApiError> {
+    call.refuse_other_origins()?;
     let all_keys = call.flag("all_keys")?;
     let compared = if all_keys { call.node().parity_with_all_keys().await } else { call.node().parity().await };
     let compared = compared.ok_or_else(single_store_error)?.map_err(|error| match error {
@@ -164,7 +166,8 @@ pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(crate) async fn preflight(call: Call) -> Result<Response, ApiError> {
-    Ok(json_with_names(&call.node().preflight().ok_or_else(single_store_error)?, call.node().store_names()))
+    let preflight = call.node().preflight().ok_or_else(single_store_error)?;
+    Ok(json_with_names(&call.disclosure().preflight(preflight), call.node().store_names()))
 }
 
 pub(crate) async fn guide(call: Call) -> Result<Response, ApiError> {

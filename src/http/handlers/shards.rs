@@ -25,7 +25,15 @@ const RESUME_POLL: Duration = Duration::from_millis(10);
 pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
     call.allow_only(SELECTORS)?;
     let tables = select(call.node(), call.parameter("table"), call.parameter("ring"))?;
-    Ok(json(&status(call.node(), &tables)))
+    let tables = tables.iter().map(|table| disclosed(&call, table)).collect();
+    Ok(json(&ShardTables { node: call.node().id().to_owned(), tables }))
+}
+
+/// Returns a table's status as the client may see it. Its problem can quote an error of the application.
+pub(in crate::http) fn disclosed(call: &Call, table: &ShardRouter) -> ShardingStatus {
+    let mut status = table.status();
+    status.problem = status.problem.map(|problem| call.disclosure().text(problem));
+    status
 }
 
 pub(crate) async fn drain(call: Call) -> Result<Response, ApiError> {

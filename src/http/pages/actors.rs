@@ -16,7 +16,7 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     if !call.wants_page() {
         return actors::list(call).await;
     }
-    let all = call.node().actors();
+    let all = actors::statuses(&call);
     let drills = call.node().config().http.drills_enabled && is_admin(&call);
     let mut columns = vec!["Actor", "State", "Restarted", "Last failure"];
     columns.extend(drills.then_some("Inject fault"));

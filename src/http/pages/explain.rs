@@ -46,7 +46,8 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         return explain::show(call).await;
     }
     let entry = explain::find(call.node(), call.name("code"))?;
-    let active: Vec<_> = call.node().problems().into_iter().filter(|problem| problem.code == entry.code).collect();
+    let problems = call.disclosure().problems(call.node().problems());
+    let active: Vec<_> = problems.into_iter().filter(|problem| problem.code == entry.code).collect();
     let body = html! {
         p.lead.prose { (inline(&call, &entry.explanation)) }
         @if let Some(condition) = &entry.not_ready {

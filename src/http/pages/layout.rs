@@ -37,7 +37,7 @@ const MAX_OTHER_NODES: usize = 3;
 
 /// Renders a page with this node's verdict in its header. `here` is the path of its menu entry.
 pub(super) fn page(call: &Call, here: &str, title: &str, body: &Markup) -> Response {
-    page_with_verdict(call, here, title, &call.node().verdict(), body)
+    page_with_verdict(call, here, title, &call.node().verdict_with(call.disclosure()), body)
 }
 
 /// Like [`page`], but with the given verdict.
@@ -128,6 +128,9 @@ fn login_status(call: &Call) -> Markup {
     let root = call.root();
     html! {
         @match call.visitor() {
+            Visitor::Anonymous if call.disclosure().hides_values() => {
+                " · " a href={ (root) "login" } { "log in to see values and make changes" }
+            }
             Visitor::Anonymous => { " · " a href={ (root) "login" } { "log in to make changes" } }
             Visitor::Guest(reason) => { " · read-only: " (reason) }
             Visitor::Admin { mark: None } => {}

@@ -12,7 +12,8 @@ use crate::http::response::Response;
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let body = html! {
         p.lead {
-            "To make changes, enter this node's admin token. It is in the file named by "
+            "To " @if call.node().config().http.protect_values { "see values and " }
+            "make changes, enter this node's admin token. It is in the file named by "
             code { "http.admin_token_file" } "."
         }
         form.card.prose method="post" action={ (call.root()) "login" } {

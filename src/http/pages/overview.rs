@@ -10,6 +10,7 @@ use super::display::{count, name, rounded_duration, rounded_millis, visible};
 use super::layout::page_with_verdict;
 use super::parts::{self, Tone, badge, card, message, names, node_link, snippet, table};
 use super::{migration, partitions, rings, shards};
+use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::extended::FleetDurability;
@@ -25,7 +26,8 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let node = call.node();
     let root = call.root();
     let fleet = call.shared.fleet.query_or_cached(node).await;
-    let (verdict, roster) = call.shared.fleet.evaluate(node, &fleet);
+    let disclosure = call.disclosure();
+    let (verdict, roster) = call.shared.fleet.evaluate(node, &fleet, disclosure);
     let partitioned = node.partition_rings();
     let troubled = other_nodes_with_problems(node, &fleet);
     let findings = html! {
@@ -37,10 +39,10 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let body = html! {
         (parts::verdict(verdict.health, verdict.starting, &verdict.summary, &findings))
         div.split {
-            (changes::card(node))
+            (changes::card(node, disclosure))
             div {
                 (next_command(&verdict, troubled.is_empty() && fleet.wrong.is_empty()))
-                (problems(node, root))
+                (problems(node, root, disclosure))
                 @for notice in &verdict.notices { p.notice { strong { "Notice: " } (message(&notice.text)) } }
             }
         }
@@ -61,7 +63,8 @@ fn has_problems(node: &FleetNode) -> bool {
 
 /// Returns the nodes that report a problem which this node does not have.
 fn other_nodes_with_problems<'a>(node: &Node, fleet: &'a Fleet) -> Vec<&'a str> {
-    let own = node.problems();
+    // Other nodes' problems were requested without the token.
+    let own = Disclosure::without_token(&node.config().http).problems(node.problems());
     let differs = |other: &&FleetNode| {
         let mut problems = other.summary.iter().flat_map(|summary| &summary.problems);
         other.name != node.id()
@@ -85,16 +88,16 @@ fn next_command(verdict: &Verdict, fleet_is_fine: bool) -> Markup {
 }
 
 /// Renders the current problems, most severe first, or nothing if there are none.
-fn problems(node: &Node, root: &str) -> Markup {
-    let mut problems = node.problems();
+fn problems(node: &Node, root: &str, disclosure: Disclosure) -> Markup {
+    let mut problems = disclosure.problems(node.problems());
     problems.cold_sort_by_key(|problem| problem.severity != Severity::NotReady);
-    let reasons = node.ready().err().unwrap_or_default();
+    let reasons = disclosure.describe_not_ready(node.ready().err().unwrap_or_default());
     if problems.is_empty() && reasons.is_empty() {
         return html! {};
     }
     let list = html! {
         ul.rows {
-            @for reason in &reasons { li { (badge(Tone::Bad, "not ready")) p { (message(&reason.to_string())) } } }
+            @for reason in &reasons { li { (badge(Tone::Bad, "not ready")) p { (message(reason)) } } }
             @for problem in &problems {
                 li {
                     strong { a href={ (root) "explain/" (encode(&problem.code)) } { (visible(&problem.code)) } }

@@ -38,7 +38,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
             p.notice { "This node has no shard tables. An application starts them with " code { "Sharding::builder" } "." }
         }
         @for (place, table) in tables.iter().enumerate() {
-            @let table = table.status();
+            @let table = shards::disclosed(&call, table);
             @let title = visible(&format!("{} on ring {}", table.name, table.ring));
             (card(&format!("table-{place}"), &title, &html! { (facts(&call, &table)) (instances(call.node(), &table)) }))
             (card(&format!("shards-{place}"), &format!("Shards of {title}"), &shard_list(&call, &table, from)))

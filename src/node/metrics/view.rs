@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use annulus_core::cold::CollectMap as _;
+use annulus_core::kv::codec::Scope;
 use annulus_core::kv::gossip::{GossipStats, TombstoneCount};
 use annulus_core::migration::{MigrationStatus, ParitySummary, Phase};
 use annulus_core::ring::partition::PartitionState;
@@ -13,6 +14,7 @@ use annulus_core::ring::{Heartbeat, InstanceState, RingInstance, Snapshot};
 use annulus_core::sharding::ShardingStatus;
 
 use super::{Sample, Value};
+use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::actors::membership::members::Members;
 use crate::actors::membership::seed_tracker::DnsStats;
 use crate::actors::ring::heartbeat::shared::HeartbeatShared;
@@ -27,6 +29,9 @@ use crate::transport::{CounterValues, TcpCounterValues};
 
 /// The `state` label of instances whose heartbeat has expired.
 const UNHEALTHY: &str = "Unhealthy";
+
+/// The label of the series that sums up the keys or prefixes that are not named.
+const OTHERS: &str = "(others)";
 
 /// Maximum zones reported per ring, as in dskit. Instances choose their own zone, so the cardinality needs a bound.
 const MAX_ZONES: usize = 32;
@@ -67,7 +72,7 @@ impl<'a> NodeView<'a> {
             store: system.gossip.as_ref().map(|gossip| gossip.store.contents.stats()).unwrap_or_default(),
             migration: system.mirror.as_ref().map(|mirror| mirror.status.load_full()),
             rings: rings.collect(),
-            verdict: verdict::of(system),
+            verdict: verdict::of(system, Disclosure::Everything),
             shard_tables: system.sharding.tables().iter().map(|table| table.status()).collect(),
         }
     }
@@ -245,8 +250,37 @@ impl<'a> NodeView<'a> {
     }
 
     /// Returns the tombstone counts of the gossip store's values, by key.
-    pub(super) fn tombstones(&self) -> Option<Vec<(Arc<str>, TombstoneCount)>> {
-        Some(self.system.contents()?.tombstones())
+    pub(super) fn tombstones(&self) -> Option<BTreeMap<Arc<str>, TombstoneCount>> {
+        let mut shown = BTreeMap::<Arc<str>, TombstoneCount>::new();
+        for (key, count) in self.system.contents()?.tombstones() {
+            if self.hides(&key) {
+                // A key's `removed` vanishes with the key, so a counter must not include it.
+                shown.entry(OTHERS.into()).or_default().present += count.present;
+            } else {
+                let sum = shown.entry(key).or_default();
+                sum.present += count.present;
+                sum.removed += count.removed;
+            }
+        }
+        Some(shown)
+    }
+
+    /// Returns the number of changes that slow watchers skipped, by watched prefix.
+    pub(super) fn skipped_changes(&self) -> Option<BTreeMap<String, u64>> {
+        let mut shown = BTreeMap::new();
+        for (prefix, count) in self.system.gossip_store()?.hub.skipped() {
+            let label = if self.hides(&prefix) { OTHERS.to_owned() } else { prefix };
+            *shown.entry(label).or_default() += count;
+        }
+        Some(shown)
+    }
+
+    /// Returns `true` if a label must not show this key or prefix. Scrapers send no token, so with
+    /// `http.protect_values` labels name only rings and Annulus's own records.
+    fn hides(&self, name: &str) -> bool {
+        let codecs = &self.system.codecs;
+        let is_own = || codecs.for_key(name).is_some() && Scope::of_key(codecs, name).is_none();
+        self.system.config.http.protect_values && name != OTHERS && !is_own()
     }
 
     /// Returns the counters of DNS lookups for seeds.

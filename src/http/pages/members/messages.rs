@@ -15,6 +15,11 @@ const MAX_MESSAGES: usize = 50;
 /// Renders the history, or nothing if it is disabled.
 pub(crate) fn section(call: &Call) -> Markup {
     let Some(history) = call.node().message_history() else { return html! {} };
+    if call.disclosure().hides_values() {
+        let hint =
+            html! { p { a href={ (call.root()) "login" } { "Log in" } " to see the messages, which name keys." } };
+        return parts::card("messages", "Messages", &hint);
+    }
     let messages = messages::messages(history, MAX_MESSAGES);
     let now = call.node().env().now().unix_millis();
     let body = html! {

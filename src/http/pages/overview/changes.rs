@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 
+use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::actors::diagnostics::history::{Change, Impact, WINDOW};
 use crate::http::pages::display::{ago, count, rfc3339, rounded_duration};
 use crate::http::pages::parts::{self, Tone, message, names};
@@ -10,15 +11,19 @@ use crate::node::Node;
 /// The number of changes that are visible before the user expands the list.
 const UNFOLDED: usize = 6;
 
-pub(super) fn card(node: &Node) -> Markup {
-    let recent = node.recent_changes();
+pub(super) fn card(node: &Node, disclosure: Disclosure) -> Markup {
+    let mut recent = node.recent_changes();
+    let all = recent.changes.len();
+    recent.changes.retain(|change| !(change.can_name_keys && disclosure.hides_values()));
+    let hidden = all - recent.changes.len();
     let (newest, older) = recent.changes.split_at(recent.changes.len().min(UNFOLDED));
     let uptime = node.uptime();
     let body = html! {
-        @if newest.is_empty() { p.quiet { "Nothing changed." } } @else { (list(node, newest)) }
+        @if all == 0 { p.quiet { "Nothing changed." } } @else { (list(node, newest)) }
         @if !older.is_empty() {
             details id="older-changes" { summary { (count(older.len(), "earlier change")) } (list(node, older)) }
         }
+        @if hidden > 0 { p.quiet { "Log in to see " (count(hidden, "change")) " that can name keys." } }
         @if recent.truncated { p.quiet { "There were too many changes to keep. The log has the earlier ones." } }
         @else if uptime < WINDOW {
             p.quiet { "This node started " (rounded_duration(uptime)) " ago and has no earlier history." }

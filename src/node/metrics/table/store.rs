@@ -93,7 +93,7 @@ pub(super) static METRICS: &[Metric] = &[
         "memberlist_client_watch_prefix_dropped_notifications",
         "Changes skipped by a slow prefix watcher, which still receives the latest value of each key",
         &["prefix"],
-        |node| each(node.system.gossip_store()?.hub.skipped()),
+        |node| each(node.skipped_changes()?),
     ),
     gauge(
         "memberlist_client_pending_key_notifications",

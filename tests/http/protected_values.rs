@@ -1,0 +1,369 @@
+//! With `http.protect_values`, a client without the token learns neither a value nor the name of its key.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use annulus::config::{ByteSize, StoreKind};
+use annulus::http::{Api, Method, ROUTES, Response, bind, in_process, types};
+use annulus::kv::LwwMap;
+use annulus::node::{Preflight, Severity};
+use annulus::stores::memory::Memory;
+use annulus::testing::{Cluster, RING};
+use annulus::{Config, Node};
+use annulus_testkit::cluster::fleet::{Fleet, MIRROR, RuntimeFile, two_stores, until};
+use http_body_util::BodyExt as _;
+use rand::SeedableRng as _;
+use rand::distr::{Alphanumeric, SampleString as _};
+use rand::rngs::StdRng;
+use tempfile::NamedTempFile;
+
+/// A word in every key, entry and value of these tests.
+const SECRET: &str = "zebra";
+
+const KEY: &str = "annulus/kv/zebra-key";
+const TOKEN: &str = "0123456789abcdef";
+const WITH_TOKEN: Header<'static> = ("authorization", "Bearer 0123456789abcdef");
+const AS_PAGE: Header<'static> = ("accept", "text/html");
+const AS_JSON: Header<'static> = ("accept", "application/json");
+
+/// The queries with which every route is requested.
+const QUERIES: [&str; 8] = [
+    "",
+    "?watch=true",
+    "?raw=true",
+    "?watch=true&raw=true",
+    "?prefix=annulus/kv/",
+    "?application=true&deleted=true",
+    "?partial=true",
+    "?all_keys=true",
+];
+
+type Header<'a> = (&'a str, &'a str);
+
+fn token_file() -> NamedTempFile {
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(&file, TOKEN).unwrap();
+    file
+}
+
+async fn send(api: &Api, method: Method, target: &str, headers: &[Header<'_>], body: &str) -> Response {
+    let mut request = in_process(method, target, body.to_owned()).unwrap();
+    for (name, value) in headers {
+        let name: reqwest::header::HeaderName = name.parse().unwrap();
+        request.headers_mut().insert(name, value.parse().unwrap());
+    }
+    api.handle(request).await
+}
+
+async fn get(api: &Api, target: &str, headers: &[Header<'_>]) -> Response {
+    send(api, Method::GET, target, headers, "").await
+}
+
+/// Returns the body. A stream is read until it pauses.
+async fn body_of(response: Response) -> String {
+    let mut body = response.into_body();
+    let mut bytes = Vec::new();
+    while let Ok(Some(frame)) = tokio::time::timeout(Duration::from_millis(100), body.frame()).await {
+        bytes.extend_from_slice(&frame.unwrap().into_data().unwrap());
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Returns the targets that request a route with each of the [`QUERIES`].
+fn targets(path: &str, message_id: u64) -> Vec<String> {
+    let message_id = message_id.to_string();
+    let parameters = [
+        ("{name}", RING),
+        ("{key*}", KEY),
+        ("{code}", "application_fault"),
+        ("{id}", message_id.as_str()),
+        ("{id*}", "absent"),
+        ("{partition}", "1"),
+        ("{actor*}", "gossip"),
+        ("{file}", "annulus.js"),
+    ];
+    let path = parameters.iter().fold(path.to_owned(), |path, (name, value)| path.replace(name, value));
+    assert!(!path.contains('{'), "give the parameter of {path} a value");
+    QUERIES.iter().map(|query| format!("{path}{query}")).collect()
+}
+
+/// Requests every route of the router with each method, and returns those that show the secret.
+async fn routes_with_secret(
+    api: &Api,
+    message_id: u64,
+    methods: &[Method],
+    credentials: &[Header<'_>],
+) -> BTreeSet<&'static str> {
+    let mut found = BTreeSet::new();
+    for route in ROUTES {
+        for target in targets(route.path, message_id) {
+            for method in methods {
+                for accept in [AS_PAGE, AS_JSON] {
+                    let response = send(api, method.clone(), &target, &[credentials, &[accept]].concat(), "").await;
+                    let head = format!("{:?}", response.headers());
+                    let is_shown = head.contains(SECRET) || body_of(response).await.contains(SECRET);
+                    found.extend(is_shown.then_some(route.path));
+                }
+            }
+        }
+    }
+    found
+}
+
+/// Two nodes that mirror their values, and whose diagnostics name keys wherever they can.
+struct Scene {
+    cluster: Cluster,
+    api: Api,
+    memory: Memory,
+    _token: NamedTempFile,
+    runtime: RuntimeFile,
+}
+
+impl Scene {
+    fn start(protect_values: bool) -> Self {
+        let token = token_file();
+        let token_path = token.path().display().to_string();
+        let runtime = RuntimeFile::new("multi_kv_config: {}\n");
+        let runtime_path = runtime.path();
+        let configure = move |_, config: &mut Config| {
+            two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
+            config.rings[0].replication_factor = 1;
+            config.runtime_config.file = vec![runtime_path.clone()];
+            config.memberlist.message_history_buffer_bytes = ByteSize(1 << 20);
+            config.http.admin_token_file = token_path.clone();
+            config.http.protect_values = protect_values;
+        };
+        let memory = Memory::new();
+        let shared = memory.clone();
+        let builder = Cluster::builder(2).configure(configure);
+        let cluster = builder.build_with(move |_, node| node.memory_store(shared.clone())).start();
+        let api = cluster.run(async { Api::new(cluster.node(0).clone()) });
+        Self { cluster, api, memory, _token: token, runtime }
+    }
+
+    fn fill(&self) {
+        self.memory.put_bytes("annulus/kv/zebra-undecodable", &b"\xff\xff"[..]);
+        self.memory.put_bytes("collectors/zebra-of-another-program", "zebra");
+        self.runtime.write(MIRROR);
+        self.cluster.advance(Duration::from_secs(60));
+
+        self.write(r#"{"zebra-entry": "zebra-value", "zebra-removed": 1}"#);
+        self.write(r#"{"zebra-removed": null}"#);
+        // Tombstones are counted once a minute.
+        self.cluster.advance(Duration::from_secs(70));
+        self.cluster.run(async {
+            let node = self.cluster.node(0);
+            node.raise_problem("application_fault", KEY, Severity::NotReady, "zebra-value is invalid");
+            node.raise_problem("user_code_panicked", KEY, Severity::Warning, "cannot merge zebra-value");
+        });
+    }
+
+    /// Like [`routes_with_secret`], while the latest gossip messages have the secret.
+    fn routes_with_secret(&self, methods: &[Method], credentials: &[Header<'_>]) -> BTreeSet<&'static str> {
+        self.write(&format!(r#"{{"zebra-time": {}}}"#, self.cluster.elapsed().as_millis()));
+        self.cluster.advance(Duration::from_secs(1));
+        let messages: types::Messages = serde_json::from_str(&self.text("/api/v1/messages", &[WITH_TOKEN])).unwrap();
+        let message = messages.sent.iter().find(|message| message.key == KEY).unwrap();
+        self.cluster.run(routes_with_secret(&self.api, message.id, methods, credentials))
+    }
+
+    fn write(&self, entries: &str) {
+        let target = format!("/api/v1/kv/{KEY}");
+        assert_eq!(self.cluster.run(send(&self.api, Method::PUT, &target, &[WITH_TOKEN], entries)).status(), 200);
+    }
+
+    fn status(&self, target: &str, headers: &[Header<'_>]) -> u16 {
+        self.cluster.run(get(&self.api, target, headers)).status().as_u16()
+    }
+
+    fn text(&self, target: &str, headers: &[Header<'_>]) -> String {
+        self.cluster.run(async { body_of(get(&self.api, target, headers).await).await })
+    }
+}
+
+#[test]
+fn no_route_shows_a_value_or_a_key_without_the_token() {
+    let scene = Scene::start(true);
+    let anonymous_events = scene.cluster.run(get(&scene.api, "/api/v1/events", &[]));
+    let admin_events = scene.cluster.run(get(&scene.api, "/api/v1/events", &[WITH_TOKEN]));
+    scene.fill();
+
+    let methods = [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::DELETE];
+    assert_eq!(scene.routes_with_secret(&methods, &[]), BTreeSet::new());
+    let wrong = [("authorization", "Bearer wrong"), ("cookie", "annulus_session=99999999999.00")];
+    assert_eq!(scene.routes_with_secret(&[Method::GET], &wrong), BTreeSet::new());
+    let events = scene.cluster.run(body_of(anonymous_events));
+    assert!(events.contains("application_fault") && !events.contains(SECRET), "{events}");
+
+    // The same requests find the secret with the token, so the scene does put it on these routes.
+    let shown = scene.routes_with_secret(&[Method::GET], &[WITH_TOKEN]);
+    let expected = BTreeSet::from([
+        "/",
+        "/ready",
+        "/api/v1/problems",
+        "/explain/{code}",
+        "/memberlist",
+        "/api/v1/messages",
+        "/api/v1/messages/{id}",
+        "/api/v1/summary",
+        "/api/v1/fleet",
+        "/api/v1/kv",
+        "/api/v1/kv/{key*}",
+        "/api/v1/export",
+        "/store",
+        "/store/{key*}",
+        "/migration",
+        "/api/v1/migration",
+        "/api/v1/migration/history",
+        "/api/v1/migration/parity",
+        "/api/v1/migration/retirement",
+        "/api/v1/migration/preflight",
+    ]);
+    assert_eq!(&expected - &shown, BTreeSet::new());
+    assert!(scene.cluster.run(body_of(admin_events)).contains(SECRET));
+}
+
+#[test]
+fn a_node_that_catches_up_does_not_name_the_prefix() {
+    const PREFIX: &str = "zebra/";
+    let token = token_file();
+    let path = token.path().display().to_string();
+    let configure = move |_, config: &mut Config| {
+        config.rings[0].replication_factor = 1;
+        config.http.admin_token_file = path.clone();
+        config.http.protect_values = true;
+    };
+    let builder = Cluster::builder(2).configure(configure);
+    let mut cluster = builder.build_with(|_, node| node.values::<LwwMap<String>>(PREFIX)).start();
+    cluster.leave(1);
+    cluster.run(async {
+        let node = cluster.node(0);
+        for number in 0..40 {
+            let fill = |map: &mut LwwMap<String>| {
+                map.insert(node.now(), "entry", incompressible(number));
+                Ok::<_, Infallible>(())
+            };
+            node.kv::<LwwMap<String>>(PREFIX).update(&number.to_string(), fill).await.unwrap();
+        }
+    });
+    cluster.advance(Duration::from_secs(60));
+    cluster.limit_bandwidth(0, 5000);
+    cluster.restart(1);
+
+    let api = cluster.run(async { Api::new(cluster.node(1).clone()) });
+    let has_prefix =
+        |target: &str| cluster.run(async { body_of(get(&api, target, &[WITH_TOKEN]).await).await.contains(SECRET) });
+    cluster.until("the verdict names the prefix", || has_prefix("/api/v1/verdict"));
+    assert_eq!(cluster.run(routes_with_secret(&api, 1, &[Method::GET], &[])), BTreeSet::new());
+    assert!(["/ready", "/api/v1/verdict", "/api/v1/catch-up"].into_iter().all(has_prefix));
+}
+
+/// Returns 100 kB of random letters and digits.
+fn incompressible(seed: u64) -> String {
+    Alphanumeric.sample_string(&mut StdRng::seed_from_u64(seed), 100_000)
+}
+
+#[test]
+fn values_are_open_by_default() {
+    assert!(!Config::default().http.protect_values);
+    let scene = Scene::start(false);
+    scene.fill();
+    for target in ["/api/v1/kv", "/api/v1/problems", "/api/v1/migration/preflight", "/metrics"] {
+        assert!(scene.text(target, &[]).contains(SECRET), "{target}");
+    }
+}
+
+#[test]
+fn probes_metrics_rings_and_the_status_need_no_token() {
+    let scene = Scene::start(true);
+    scene.cluster.until("the node is ready", || scene.status("/ready", &[]) == 200);
+    let ring = format!("/api/v1/rings/{RING}");
+    let lookup = format!("{ring}/lookup?key=a");
+    for target in ["/", "/live", "/ready", "/metrics", "/ring", &ring, &lookup, "/memberlist", "/api/v1/fleet"] {
+        assert_eq!(scene.status(target, &[AS_JSON]), 200, "{target}");
+        assert_eq!(scene.status(target, &[AS_PAGE]), 200, "{target}");
+    }
+
+    scene.fill();
+    let metrics = scene.text("/metrics", &[]);
+    assert!(metrics.contains(r#"value_tombstones{key="(others)"} 1"#), "{metrics}");
+    assert!(metrics.contains(r#"value_tombstones{key="collectors/"#), "{metrics}");
+    assert!(scene.text("/ready", &[]).contains("application_fault"));
+
+    // `annulus migrate preflight --all` sends no token to the nodes that it discovers.
+    let blockers = |headers: &[Header<'_>]| {
+        let node: Preflight = serde_json::from_str(&scene.text("/api/v1/migration/preflight", headers)).unwrap();
+        let blockers = Preflight::verdict(&[&node], &[]).blockers;
+        blockers.iter().map(|blocker| format!("{} is {}", blocker.gate, blocker.state)).collect::<Vec<_>>()
+    };
+    assert!(blockers(&[]).contains(&"prefix is unknown".to_owned()), "{:?}", blockers(&[]));
+    assert_eq!(blockers(&[]), blockers(&[WITH_TOKEN]));
+}
+
+#[test]
+fn a_browser_sees_values_after_a_login() {
+    let scene = Scene::start(true);
+    scene.fill();
+    let page = format!("/store/{KEY}");
+    assert_eq!(scene.status(&page, &[AS_PAGE]), 401);
+    let refusal = scene.text(&page, &[AS_PAGE]);
+    assert!(refusal.contains("http.protect_values") && refusal.contains("Log in"), "{refusal}");
+
+    let login = scene.cluster.run(send(&scene.api, Method::POST, "/login", &[], &format!("token={TOKEN}")));
+    let cookie = login.headers()["set-cookie"].to_str().unwrap().split(';').next().unwrap();
+    for target in [&page, "/", "/api/v1/kv?watch=true&prefix=annulus/kv/"] {
+        assert!(scene.text(target, &[AS_PAGE, ("cookie", cookie)]).contains(SECRET), "{target}");
+    }
+}
+
+#[test]
+fn an_unusable_token_file_keeps_values_closed() {
+    let configure = |_, config: &mut Config| {
+        config.http.admin_token_file = "/nonexistent/token".to_owned();
+        config.http.protect_values = true;
+    };
+    let cluster = Cluster::builder(3).configure(configure).start();
+    let (status, body) = cluster.run(annulus_testkit::page(cluster.node(0), "/api/v1/kv"));
+    assert!(status == 403 && body.contains("/nonexistent/token"), "{status} {body}");
+}
+
+#[test]
+fn the_setting_needs_a_token_file() {
+    let error = Config::builder("a").with(|config| config.http.protect_values = true).build().unwrap_err().to_string();
+    assert!(error.contains("http.protect_values") && error.contains("http.admin_token_file"), "{error}");
+}
+
+async fn serve(node: &Node) {
+    let server = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    node.announce_api(format!("http://{}", server.local_addr())).await.unwrap();
+    tokio::spawn(server.run(node.clone(), std::future::pending()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_does_not_pass_on_the_keys_in_other_nodes_problems() {
+    let token = token_file();
+    let path = token.path().display().to_string();
+    // Node 3 has not restarted with the setting yet.
+    let fleet = Fleet::start(3, move |number, config| {
+        config.http.admin_token_file = path.clone();
+        config.http.protect_values = number != 3;
+    })
+    .await;
+    for node in &fleet.nodes[1..] {
+        node.raise_problem("application_fault", KEY, Severity::NotReady, "zebra-value is invalid");
+        serve(node).await;
+    }
+
+    let api = Api::new(fleet.nodes[0].clone());
+    until("node 1 has the problems of both other nodes", async || {
+        let text = body_of(get(&api, "/api/v1/fleet", &[]).await).await;
+        assert!(!text.contains(SECRET), "{text}");
+        let listed: types::Fleet = serde_json::from_str(&text).unwrap();
+        let problems = listed.nodes.iter().flat_map(|node| &node.summary).flat_map(|summary| &summary.problems);
+        problems.filter(|problem| problem.code == "application_fault").count() == 2
+    })
+    .await;
+    assert!(!body_of(get(&api, "/", &[AS_PAGE]).await).await.contains(SECRET));
+    fleet.stop().await;
+}
