@@ -103,6 +103,56 @@ fn disks_that_lack_a_type_do_not_count_for_it() {
     assert!(fleet.export(0).unwrap_err().contains("only 1 of the 2 members"));
 }
 
+#[test]
+fn a_seed_that_is_cut_off_right_after_the_first_write_cannot_export() {
+    let without_disks: Configure = |_, config| config.memberlist.durable = false;
+    for configure in [without_disks, |_, _| ()] {
+        let fleet = Fleet::with(3, configure);
+        fleet.add(0, "early", "entry");
+        fleet.advance(SECOND / 10);
+        fleet.cut(&[0], &[1, 2]);
+        fleet.add(1, "late", "entry");
+        fleet.advance(2 * MINUTE);
+        assert!(fleet.export(0).unwrap_err().contains("missing: node-1, node-2"));
+        assert!(fleet.export(1).unwrap().contains("app/late"));
+
+        fleet.heal();
+        fleet.advance(2 * MINUTE);
+        assert!(fleet.export(0).unwrap().contains("app/late"));
+    }
+}
+
+#[test]
+fn a_new_node_does_not_stand_in_for_the_peers_of_a_disk_that_stopped_right_after_the_first_write() {
+    let mut fleet = Fleet::new(3);
+    fleet.add(0, "one", "early");
+    fleet.confirm(0, "one", 3).unwrap();
+    fleet.kill(&[0]);
+    fleet.add(1, "one", "late");
+    fleet.confirm(1, "one", 2).unwrap();
+    fleet.kill(&[1, 2]);
+
+    fleet.cluster.restart(0);
+    let new = fleet.cluster.add();
+    fleet.advance(MINUTE);
+    fleet.assert_finding("disk_unchecked", "missing: node-1, node-2");
+    assert!(fleet.export(0).is_err() && fleet.export(new).is_err());
+
+    fleet.start(&[1]);
+    fleet.assert_entries(&["early", "late"]);
+    fleet.export(new).unwrap();
+}
+
+#[test]
+fn members_that_lack_a_type_do_not_block_its_first_roster() {
+    let fleet = Fleet::new(3);
+    let mut map = Map::new();
+    map.insert(fleet.node(0).now(), "entry", 1);
+    fleet.run(fleet.node(0).kv::<Map>("late/").cas("key", |_| Ok(Some(map.clone())))).unwrap();
+    fleet.advance(10 * SECOND);
+    assert!(fleet.export(0).unwrap().contains("late/key"));
+}
+
 fn streams_opened(fleet: &Fleet) -> f64 {
     let opened = |node: &annulus::Node| metric_value(&node.metrics(), "annulus_streams_opened_total");
     fleet.run(async { fleet.nodes().map(opened).sum() })

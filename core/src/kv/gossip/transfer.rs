@@ -322,6 +322,10 @@ impl Transfers {
         }
 
         self.follow_registrations(now.mono, store, false);
+        // Keys that have arrived since the last step were written among the peers of that step.
+        for replica in self.replicas.values_mut() {
+            replica.note_founders(now, store, &self.peers, &self.name, self.disk.as_ref());
+        }
         self.follow_peers(store);
         self.begin_repairs(now.mono, store);
         if self.joined {

@@ -36,6 +36,10 @@ pub(crate) struct Lineage {
     /// The disks that count. `None` until the scope has had keys, and before release 0.1.5.
     #[prost(message, optional, tag = "5")]
     pub(crate) roster: Option<Roster>,
+    /// Until there is a roster, the members that were alive when the scope got its first keys. More than half of them
+    /// must found it. They are kept apart from the roster, because their earlier date must never outrank it.
+    #[prost(message, optional, tag = "6")]
+    pub(crate) founders: Option<Roster>,
 }
 
 /// A node merged its disk into the copy.
@@ -100,6 +104,18 @@ impl Lineage {
         if other.roster_version() > self.roster_version() {
             self.roster.clone_from(&other.roster);
         }
+
+        let version = |lineage: &Self| lineage.valid_founders().map(|founders| founders.version);
+        if self.roster.is_some() {
+            self.founders = None;
+        } else if version(other) > version(self) {
+            self.founders.clone_from(&other.founders);
+        }
+    }
+
+    /// Returns the founders, unless they exceed the limits or there is a roster.
+    pub(crate) fn valid_founders(&self) -> Option<&Roster> {
+        self.founders.as_ref().filter(|founders| self.roster.is_none() && founders.is_valid())
     }
 
     /// Returns the roster, unless it exceeds the limits.

@@ -7,6 +7,9 @@
 //! For example, the disks A, B and C count. C is killed, and a round of A and B drops it. If A and B then lose their
 //! volumes and C returns, C is only one of the three disks in its own roster, and cannot export.
 //!
+//! The first round needs more than half of the *founders*: the members that were alive when the scope got its first
+//! keys. A node that is cut off or killed before that round would otherwise found a roster of its own.
+//!
 //! A fleet without disks counts names. So does a fleet for its members of earlier releases, which do not identify their
 //! disks.
 

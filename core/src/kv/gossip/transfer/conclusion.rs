@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 
 use super::Transfers;
-use super::replica::Replica;
+use super::replica::{Replica, by_name};
 use super::review::Purpose;
 use super::round::Round;
 use super::visit::{Attendance, Effort};
 use crate::clock::Now;
 use crate::kv::gossip::GossipStore;
-use crate::kv::gossip::durability::roster::{Participant, Roster};
+use crate::kv::gossip::durability::roster::{Participant, Roster, Tally};
 use crate::kv::gossip::durability::{Disk, Primary};
 use crate::kv::gossip::state::legacy_roster::LegacyRoster;
 use crate::kv::types::lww_map::micros;
@@ -91,6 +91,30 @@ impl Replica {
         roster
     }
 
+    /// Counts the founders that the round has reached. Returns `None` unless they decide about this round.
+    ///
+    /// The founders' types were not known when they were listed, so any response counts.
+    fn tally_founders(&self, conditions: &Conditions<'_>, own: &Participant) -> Option<Tally> {
+        let founders = self.exchange.lineage.valid_founders()?;
+        // A bystander runs too few rounds to keep its founders current.
+        let is_founding = conditions.round.effort > Effort::Fetch && conditions.store.contents.has_keys(&self.scope);
+        if !is_founding || !conditions.legacy.members.is_empty() {
+            return None;
+        }
+        let reached: Vec<Participant> = conditions.round.reached().map(by_name).chain([own.clone()]).collect();
+        Some(founders.tally(&reached, &conditions.left))
+    }
+
+    /// Makes the live members the founders, after a round that had enough of them but could not found the roster.
+    fn renew_founders(&mut self, conditions: &Conditions<'_>, own: &Participant) {
+        let live: Vec<Participant> = conditions.store.peers.iter().map(by_name).chain([own.clone()]).collect();
+        let lineage = &mut self.exchange.lineage;
+        let renew = |founders: &Roster| founders.successor(&live, own.node, micros(conditions.now));
+        if let Some(renewed) = lineage.valid_founders().and_then(renew) {
+            lineage.founders = Some(renewed);
+        }
+    }
+
     /// Adds a description to `accepted` if too few took part, and the roster changes all the same.
     fn conclude(&mut self, conditions: &Conditions<'_>, meeting: &Meeting, accepted: &mut Vec<String>) -> Next {
         let Conditions { round, disk, .. } = *conditions;
@@ -101,7 +125,8 @@ impl Replica {
         let may_repeat = !is_stable && !conditions.is_last;
 
         let mut roster = self.roster().cloned().unwrap_or_else(|| self.first_roster(&conditions.legacy, time));
-        let tally = roster.tally(&participants, &conditions.left);
+        let tally = self.tally_founders(conditions, &meeting.own);
+        let tally = tally.unwrap_or_else(|| roster.tally(&participants, &conditions.left));
         if !tally.is_enough() {
             if may_repeat {
                 return Next::Repeat;
@@ -118,7 +143,11 @@ impl Replica {
         // A member that was not reached may have an older roster.
         let may_found =
             (conditions.has_reached_all || conditions.accepts_loss) && conditions.store.contents.has_keys(&self.scope);
-        if round.effort == Effort::Fetch || (self.roster().is_none() && !may_found) {
+        if round.effort == Effort::Fetch {
+            return Next::Done;
+        }
+        if self.roster().is_none() && !may_found {
+            self.renew_founders(conditions, &meeting.own);
             return Next::Done;
         }
         if let Some(successor) = roster.successor(&participants, meeting.own.node, time) {
@@ -126,6 +155,7 @@ impl Replica {
                 return Next::Repeat;
             }
             self.exchange.lineage.roster = Some(successor);
+            self.exchange.lineage.founders = None;
             self.record_check(disk);
             return Next::Announce;
         }

@@ -164,6 +164,7 @@ impl Transfers {
         if local != *scope {
             lineage.marks.clear();
             lineage.roster = None;
+            lineage.founders = None;
             seat = None;
         }
         Report {

@@ -10,6 +10,7 @@ use crate::clock::Now;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::roster::Version;
+use crate::kv::gossip::state::peers::Peer;
 use crate::wire::NodeName;
 
 /// Maximum concurrent visits. Each holds one page in memory.
@@ -55,6 +56,11 @@ impl Round {
             Some(attendance)
         };
         self.visits.values().filter_map(of_visit).collect()
+    }
+
+    /// Iterates over the peers that have responded, whether or not they serve a scope.
+    pub(super) fn reached(&self) -> impl Iterator<Item = &Peer> {
+        self.visits.values().filter(|visit| visit.error.is_none()).map(|visit| &visit.peer)
     }
 
     /// Returns a live peer whose keys this node may lack.

@@ -224,6 +224,8 @@ impl Replica {
 
     /// Returns the record to write with the keys as they are now.
     pub(crate) fn record(&mut self, now: Now, store: &GossipStore, disk: &Disk) -> Record {
+        // The first keys of a scope can reach the disk before the next step.
+        self.note_founders(now, store, &store.peers, &disk.owner.node.as_str().into(), Some(disk));
         let roster = self.roster_to_save().cloned();
         self.saved.record.lineage = Lineage { roster, ..self.lineage(now, store) };
         let record = &mut self.saved.record;

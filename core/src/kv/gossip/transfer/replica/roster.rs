@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::{Replica, View, by_name};
+use crate::clock::Now;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::Disk;
 use crate::kv::gossip::durability::report::Seat;
 use crate::kv::gossip::durability::roster::{Participant, Roster, Storage, Version};
 use crate::kv::gossip::state::peers::Peer;
 use crate::kv::gossip::transfer::own_node;
+use crate::kv::types::lww_map::micros;
 use crate::wire::NodeName;
 
 /// The conditions of a successful round. If one of them changes, the node needs another.
@@ -26,6 +28,28 @@ impl Replica {
     /// Returns `true` if the scope has a roster, or needs one.
     pub(crate) fn is_counted(&self, store: &GossipStore) -> bool {
         self.is_served() && (self.roster().is_some() || store.contents.has_keys(&self.scope))
+    }
+
+    /// Records `peers` and this node as the founders, if the scope has got its first keys.
+    pub(crate) fn note_founders(
+        &mut self,
+        now: Now,
+        store: &GossipStore,
+        peers: &[Peer],
+        name: &NodeName,
+        disk: Option<&Disk>,
+    ) {
+        if !self.is_served() {
+            return;
+        }
+        if self.roster().is_some() || !store.contents.has_keys(&self.scope) {
+            self.exchange.lineage.founders = None;
+        } else if self.exchange.lineage.founders.is_none() {
+            let own = self.participant(name, disk);
+            let author = own.node;
+            let live: Vec<Participant> = peers.iter().map(by_name).chain([own]).collect();
+            self.exchange.lineage.founders = Roster::founding(micros(now)).successor(&live, author, micros(now));
+        }
     }
 
     pub(crate) fn seat(&self, disk: Option<&Disk>) -> Seat {
