@@ -45,6 +45,7 @@ mod preflight;
 mod readiness;
 pub(crate) mod resolve;
 mod retirement;
+mod retries;
 mod ring;
 mod shutdown;
 mod status;

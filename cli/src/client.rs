@@ -3,6 +3,7 @@
 pub(crate) mod connection;
 mod envelope;
 mod events;
+pub(crate) mod retries;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -266,7 +267,18 @@ impl Client {
         path: &str,
         body: Option<String>,
     ) -> anyhow::Result<ApiResponse<T>> {
-        timeout(RESPONSE_TIMEOUT, self.request_untimed(method, path, body)).await.map_err(|_| self.timeout_error())?
+        self.request_within(RESPONSE_TIMEOUT, method, path, body).await
+    }
+
+    /// Like [`request`](Self::request), with another timeout.
+    pub(crate) async fn request_within<T: DeserializeOwned>(
+        &self,
+        limit: Duration,
+        method: Method,
+        path: &str,
+        body: Option<String>,
+    ) -> anyhow::Result<ApiResponse<T>> {
+        timeout(limit, self.request_untimed(method, path, body)).await.map_err(|_| self.silent_for(limit))?
     }
 
     /// Like [`request`](Self::request), for a caller that limits the wait itself.
@@ -365,8 +377,12 @@ impl Client {
     }
 
     fn timeout_error(&self) -> anyhow::Error {
+        self.silent_for(RESPONSE_TIMEOUT)
+    }
+
+    fn silent_for(&self, limit: Duration) -> anyhow::Error {
         let url = escape(&self.url);
-        anyhow::anyhow!("the node at {url} did not answer within {}", humantime::format_duration(RESPONSE_TIMEOUT))
+        anyhow::anyhow!("the node at {url} did not answer within {}", humantime::format_duration(limit))
     }
 }
 

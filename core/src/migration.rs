@@ -99,3 +99,4 @@ pub use self::model::table_key::{TableKey, TablePart};
 pub use self::model::view::{Phase, View};
 pub use self::model::{data_loss, order, retirement, values};
 pub use self::shared::durable::Durable;
+pub use self::shared::requests::batch_limit::{BatchLimit, SentRead};

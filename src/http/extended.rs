@@ -15,7 +15,7 @@ use annulus_core::wording;
 use serde::{Deserialize, Serialize};
 
 pub use super::sse::KEEP_ALIVE;
-use super::types::{GuideStatus, PartitionRingStatus, Verdict};
+use super::types::{GuideStatus, PartitionRingStatus, StoreKeys, Verdict};
 pub use crate::node::durability::Durability;
 
 /// A response with the node's verdict.
@@ -118,6 +118,15 @@ pub struct RingWithHealth {
 #[derive(Serialize, Deserialize)]
 pub struct RingsWithHealth {
     pub partition_rings: Vec<RingWithHealth>,
+}
+
+/// A list of keys, with the prefixes under which access rules may hide others.
+#[derive(Serialize, Deserialize)]
+pub struct KeysWithHidden {
+    #[serde(flatten)]
+    pub visible: StoreKeys,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hidden: Vec<String>,
 }
 
 /// A response with the names of the observers.

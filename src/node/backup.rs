@@ -3,9 +3,10 @@
 mod coverage;
 pub(crate) mod export;
 pub(crate) mod import;
+mod requests;
 
 use annulus_core::kv::gossip::Contents;
-use annulus_core::kv::{SharedStore, StoreError, StoreKind};
+use annulus_core::kv::{SharedStore, StoreError, StoreKind, Visibility};
 use annulus_core::migration::{Side, View};
 
 use super::Node;
@@ -23,6 +24,23 @@ pub(crate) enum BackupFailure {
     Unavailable(String),
     #[error(transparent)]
     Store(#[from] StoreError),
+}
+
+impl Node {
+    /// Returns `true` if the primary store's access rules may hide keys under `prefix` from this node.
+    pub(crate) async fn may_hide_keys(&self, prefix: &str) -> Result<bool, StoreError> {
+        let primary = match &self.system.mirror {
+            Some(mirror) => mirror.side(mirror.views.borrow().primary),
+            None => self.system.store.clone(),
+        };
+        if !primary.name().is_remote() {
+            return Ok(false);
+        }
+        let closed = StoreError::Closed(primary.kind());
+        let prefix = prefix.to_owned();
+        let listing = task::spawn_on(&self.system.handle, async move { primary.list_visible(&prefix).await });
+        Ok(listing.await.unwrap_or(Err(closed))?.visibility != Visibility::Complete)
+    }
 }
 
 /// The stores that a node uses at one moment. Backups use them directly, because the multi store can neither replace a

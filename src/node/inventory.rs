@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Node;
+use super::retries::Retries;
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::task;
 
@@ -21,7 +22,6 @@ const KEYS_IN_FLIGHT: usize = 8;
 const LISTING: Attempts = Attempts { retries: 1, timeout: Duration::from_secs(5) };
 /// A failed read would discard the work so far, and a batch of large values is slow.
 const READING: Attempts = Attempts { retries: 6, timeout: Duration::from_secs(15) };
-const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 
 const REQUESTS_PER_COPY: usize = 2;
 
@@ -168,15 +168,9 @@ async fn request<T, F: Future<Output = Result<T, StoreError>>>(
     send: impl Fn() -> F,
 ) -> Result<T, StoreError> {
     let limit = attempts.timeout.max(shared.config.request_timeout());
-    let mut failures = 0;
-    loop {
+    let attempt = || async {
         shared.pace(side, 1).await;
-        match shared.within(side, limit, send()).await {
-            Err(error) if error.is_outage() && failures < attempts.retries => {}
-            result => return result,
-        }
-
-        tokio::time::sleep(FIRST_BACKOFF * 2_u32.pow(failures)).await;
-        failures += 1;
-    }
+        shared.within(side, limit, send()).await
+    };
+    Retries::new(attempts.retries).run(StoreError::is_outage, attempt).await
 }

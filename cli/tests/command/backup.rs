@@ -6,6 +6,7 @@ mod limits;
 mod merge;
 mod names;
 mod put;
+mod rate_limits;
 mod raw;
 mod recurse;
 mod saved_forms;

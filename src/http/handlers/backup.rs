@@ -5,7 +5,7 @@ use std::fmt::Display;
 use annulus_core::kv::backup::{Decoder, Encoder, Record};
 use annulus_core::text;
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, stream};
 
 use crate::http::call::Call;
 use crate::http::error::ApiError;
@@ -13,10 +13,7 @@ use crate::http::response::{Response, json};
 use crate::http::types::Imported;
 use crate::node::backup::BackupFailure;
 use crate::node::backup::export::Records;
-use crate::node::backup::import::{ImportOptions, KeyResult, OnDifference};
-
-/// Maximum number of keys that one request imports at once.
-const CONCURRENT_IMPORTS: usize = 16;
+use crate::node::backup::import::{ImportOptions, OnDifference};
 
 pub(crate) async fn export(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&["prefix", "partial", "saved"])?;
@@ -50,8 +47,7 @@ pub(crate) async fn import(call: Call) -> Result<Response, ApiError> {
         return Err(ApiError::forbidden("this node is an observer (node.observer); use another node"));
     }
 
-    let imports = stream::iter(records(&call.body)?).map(|record| node.import(record, options));
-    let results: Vec<KeyResult> = imports.buffered(CONCURRENT_IMPORTS).try_collect().await?;
+    let results = node.import(&records(&call.body)?, options).await?;
     if !options.dry_run {
         node.sync_imports().await?;
     }

@@ -25,7 +25,7 @@ use super::json_form::JsonForm;
 use crate::config::JSON_PREFIX;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::extended::WithDisks;
+use crate::http::extended::{KeysWithHidden, WithDisks};
 use crate::http::response::{Response, json};
 use crate::http::types::{Deleted, StoreKeys, Written};
 use crate::node::{Concern, Node};
@@ -59,8 +59,13 @@ impl StoreChange {
 }
 
 pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&["prefix", "watch", "application", "deleted", "raw"])?;
+    call.allow_only(&["prefix", "watch", "application", "deleted", "raw", "hidden"])?;
     let prefix = call.parameter("prefix").unwrap_or_default();
+    let checks_access = call.flag("hidden")?;
+    if checks_access && !call.flag("application")? {
+        return Err(ApiError::bad_request("hidden needs application=true"));
+    }
+
     let store = call.node().store();
     let keys = match (call.flag("watch")?, call.flag("application")?) {
         (true, _) | (_, false) if call.flag("deleted")? => {
@@ -73,7 +78,8 @@ pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
         (false, true) => application::keys(call.node(), prefix).await?,
         (false, false) => store.list(prefix).await?,
     };
-    Ok(json(&StoreKeys { keys }))
+    let hidden = if checks_access { application::hidden_prefixes(call.node(), prefix).await? } else { Vec::new() };
+    Ok(json(&KeysWithHidden { visible: StoreKeys { keys }, hidden }))
 }
 
 pub(crate) async fn get(call: Call) -> Result<Response, ApiError> {

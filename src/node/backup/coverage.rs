@@ -12,6 +12,7 @@ use annulus_core::ring::RingCodec;
 use annulus_core::ring::partition::{PARTITION_RING_CODEC_ID, PartitionRingCodec};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
+use super::requests::with_backoff;
 use super::{BackupFailure, Stores};
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::gossip::disk::doubt_code;
@@ -122,14 +123,15 @@ impl Stores {
     }
 
     async fn check_listing(&self, prefix: &str) -> Result<(), BackupFailure> {
-        let listing = self.primary.list_visible(prefix).await.map_err(|error| unchecked(&error.to_string()))?;
+        let listing = with_backoff(|| self.primary.list_visible(prefix)).await;
+        let listing = listing.map_err(|error| unchecked(&error.to_string()))?;
         for key in listing.keys {
             let is_internal = key == BEACONS_KEY || key.contains(GUIDE_KEYS) || TableKey::parse(&key).is_some();
             if is_internal || self.node.system.codecs.for_key(&key).is_some() {
                 continue;
             }
             // A folder in Consul is an empty key.
-            let bytes = self.primary.get_bytes(&key).await?.unwrap_or_default();
+            let bytes = with_backoff(|| self.primary.get_bytes(&key)).await?.unwrap_or_default();
             let is_ring = RingCodec.decode(&bytes).is_ok() || PartitionRingCodec::default().decode(&bytes).is_ok();
             if !bytes.is_empty() && !is_ring {
                 return Err(uncovered(&self.primary.name().to_string(), &key));

@@ -1,19 +1,21 @@
 //! Reads the application's values for a backup.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use annulus_core::kv::backup::Record;
 use annulus_core::kv::codec::Scope;
-use annulus_core::kv::{StoreError, Value, Visibility};
+use annulus_core::kv::{Entry, StoreError, Value, Visibility};
 use annulus_core::wording::list;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{StreamExt as _, TryStreamExt as _, future};
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, future};
 
+use super::requests::{BulkReader, with_backoff};
 use super::{BackupFailure, Stores};
 use crate::actors::protocol::RearmTimer;
 use crate::node::Node;
 
-/// Maximum number of values that an export holds at once.
+/// Maximum number of values that an export holds at once, unless the store reads more in one request.
 const CONCURRENT_READS: usize = 4;
 
 /// The records of an export, in key order. The export is complete if the stream ends without an error.
@@ -33,8 +35,23 @@ impl Node {
             }
             Ok(None)
         });
-        let reads = stream::iter(keys).map(move |key| stores.clone().record(key)).buffered(CONCURRENT_READS);
-        Ok(reads.chain(stream::once(last_check)).try_filter_map(future::ok).boxed())
+
+        let reader = Arc::new(BulkReader::new(stores.primary.clone()));
+        let concurrency = CONCURRENT_READS.div_ceil(reader.batch_size());
+        let mut unread = keys.into_iter().map(Arc::from);
+        let batches = std::iter::from_fn(move || {
+            let batch: Vec<Arc<str>> = unread.by_ref().take(reader.batch_size()).collect();
+            (!batch.is_empty()).then(|| stores.clone().records(reader.clone(), batch).boxed())
+        });
+        let records = stream::iter(batches).buffered(concurrency).try_flatten();
+        Ok(records.chain(stream::once(last_check).try_filter_map(future::ok)).boxed())
+    }
+
+    fn record(&self, key: &str, value: &Value) -> Result<Record, StoreError> {
+        let codec = self.system.codecs.for_key(key).ok_or_else(|| StoreError::NoCodec { key: key.to_owned() })?;
+        let value = codec.encode(&value.without_tombstones(None).0);
+        let value = value.map_err(|error| StoreError::of_encoding(key, &error))?;
+        Ok(Record { key: key.to_owned(), codec: codec.id().to_owned(), value })
     }
 
     /// Records that a client has saved a complete export of `prefix`, if that covers all values.
@@ -71,7 +88,7 @@ impl Stores {
         let mut keys = BTreeSet::new();
         for scope in scopes {
             let narrower = if scope.name.starts_with(&prefix) { &scope.name } else { &prefix };
-            let listing = self.primary.list_visible(narrower).await?;
+            let listing = with_backoff(|| self.primary.list_visible(narrower)).await?;
             if listing.visibility != Visibility::Complete && !partial {
                 return Err(BackupFailure::Refused(format!(
                     "this node may not read all keys under {narrower:?}. Add the missing rule to its ACL token, give \
@@ -84,16 +101,15 @@ impl Stores {
         Ok(keys)
     }
 
-    /// Returns `None` if the key was deleted since it was listed. Encodes in the caller's task, not on the node's thread.
-    async fn record(self, key: String) -> Result<Option<Record>, BackupFailure> {
-        let codec = self.node.system.codecs.for_key(&key).ok_or_else(|| StoreError::NoCodec { key: key.clone() })?;
-        let Some(value) = self.run(|stores| stores.value(key.clone())).await? else { return Ok(None) };
-        let value = codec.encode(&value.without_tombstones(None).0);
-        let value = value.map_err(|error| StoreError::of_encoding(&key, &error))?;
-        Ok(Some(Record { key, codec: codec.id().to_owned(), value }))
-    }
-
-    async fn value(self, key: String) -> Result<Option<Value>, BackupFailure> {
-        Ok(self.primary.get_latest(&key).await?.map(|entry| entry.value))
+    /// Omits the keys that were deleted since they were listed. Encodes in the caller's task, not on the node's thread.
+    async fn records(self, reader: Arc<BulkReader>, keys: Vec<Arc<str>>) -> Result<Records, BackupFailure> {
+        let node = self.node.clone();
+        let unread = keys.clone();
+        let reads = self.run(|_| async move { Ok(reader.read(&unread).await?) }).await?;
+        let record = move |(key, read): (Arc<str>, Result<Option<Entry>, StoreError>)| {
+            let entry = read.transpose()?;
+            Some(entry.and_then(|entry| node.record(&key, &entry.value)).map_err(BackupFailure::from))
+        };
+        Ok(stream::iter(keys.into_iter().zip(reads).filter_map(record)).boxed())
     }
 }

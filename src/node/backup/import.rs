@@ -1,4 +1,4 @@
-//! Writes one key of a backup to a node's stores.
+//! Writes the keys of a backup to a node's stores.
 //!
 //! A backup's entries keep their old timestamps, so a merge would lose to later writes and tombstones. The import
 //! therefore creates or [replaces](Store::replace) the whole key. In gossip, both discard the key's earlier content on
@@ -9,7 +9,9 @@ pub(crate) mod capacity;
 mod merge;
 mod own_data;
 mod plain;
+mod read_ahead;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::kv::backup::Record;
@@ -18,14 +20,23 @@ use annulus_core::kv::raw::RawValue;
 use annulus_core::kv::{CasAction, CasOutcome, LwwMap, Store, StoreError, Value, ValueSize, undecodable};
 use annulus_core::migration::Side;
 use annulus_core::migration::values::Difference;
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
 use self::capacity::Growth;
+use self::read_ahead::ReadAhead;
+use super::requests::Throttle;
 use super::{BackupFailure, Stores};
 use crate::actors::migration::mirror::overwrite::ATTEMPTS;
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::protocol::{Resolved, TransferOrder};
 use crate::node::{Node, resolve};
+
+/// Maximum number of keys that one request imports at once.
+const CONCURRENT_IMPORTS: usize = 16;
+
+/// Maximum number of keys whose stored copies are held in memory.
+const KEYS_READ_AHEAD: usize = 64;
 
 /// How long an import waits for this node's earlier writes of a key to be mirrored, and how often it checks.
 const OUTBOX_TIMEOUT: Duration = Duration::from_secs(10);
@@ -118,11 +129,34 @@ impl Found {
 }
 
 impl Node {
-    /// Imports one key. Returns an error only for an outage, which would fail the other keys too.
-    pub(crate) async fn import(&self, record: Record, options: ImportOptions) -> Result<KeyResult, BackupFailure> {
-        match self.try_import(&record, options).await {
+    /// Imports keys, and returns their results in order. Returns an error only for an outage that lasts.
+    pub(crate) async fn import(
+        &self,
+        records: &[Record],
+        options: ImportOptions,
+    ) -> Result<Vec<KeyResult>, BackupFailure> {
+        let throttle = Throttle::default();
+        let mut results = Vec::with_capacity(records.len());
+        for records in records.chunks(KEYS_READ_AHEAD) {
+            let copies = Arc::new(ReadAhead::of(self, records).await?);
+            let imports: Vec<_> =
+                records.iter().map(|record| self.import_key(record, options, &copies, &throttle).boxed()).collect();
+            let imported: Vec<KeyResult> = stream::iter(imports).buffered(CONCURRENT_IMPORTS).try_collect().await?;
+            results.extend(imported);
+        }
+        Ok(results)
+    }
+
+    async fn import_key(
+        &self,
+        record: &Record,
+        options: ImportOptions,
+        copies: &Arc<ReadAhead>,
+        throttle: &Throttle,
+    ) -> Result<KeyResult, BackupFailure> {
+        match throttle.run(|| self.try_import(record, options, copies.clone())).await {
             Err(error) if !error.is_outage() => {
-                Ok(KeyResult::not_imported(&record, ImportOutcome::Failed, error.to_string()))
+                Ok(KeyResult::not_imported(record, ImportOutcome::Failed, error.to_string()))
             }
             result => result,
         }
@@ -141,7 +175,12 @@ impl Node {
         Stores::of(self)?.run(sync).await
     }
 
-    async fn try_import(&self, record: &Record, options: ImportOptions) -> Result<KeyResult, BackupFailure> {
+    async fn try_import(
+        &self,
+        record: &Record,
+        options: ImportOptions,
+        copies: Arc<ReadAhead>,
+    ) -> Result<KeyResult, BackupFailure> {
         let mut value = self.decode_record(record)?;
         if options.raw {
             let raw = RawValue::of(&value).ok_or_else(|| BackupFailure::Refused("the value is not raw".to_owned()))?;
@@ -151,7 +190,7 @@ impl Node {
             }
             value = raw.written_to(LwwMap::new(), self.now());
         }
-        Stores::of(self)?.run(|stores| Import { stores, key: record.key.clone(), value, options }.run()).await
+        Stores::of(self)?.run(|stores| Import { stores, key: record.key.clone(), value, options, copies }.run()).await
     }
 
     fn decode_record(&self, Record { key, codec: id, value }: &Record) -> Result<Value, BackupFailure> {
@@ -186,6 +225,7 @@ struct Import {
     key: String,
     value: Value,
     options: ImportOptions,
+    copies: Arc<ReadAhead>,
 }
 
 impl Import {
@@ -215,10 +255,8 @@ impl Import {
 
     /// Waits until this node has mirrored its earlier changes of the key. A queued delete would undo the import.
     async fn wait_for_outbox(&self) -> Result<(), BackupFailure> {
-        let Some((mirror, view)) = self.stores.node.system.mirror.as_ref().zip(self.stores.view) else { return Ok(()) };
-        let is_queued = |side| mirror.durable.lock().as_ref().is_some_and(|state| state.is_queued(side, &self.key));
         let delivered = async {
-            while is_queued(view.primary) || (view.mirror_enabled && is_queued(view.primary.other())) {
+            while self.stores.is_queued(&self.key) {
                 tokio::time::sleep(OUTBOX_POLL_INTERVAL).await;
             }
         };
@@ -306,7 +344,7 @@ impl Import {
             return Err(StoreError::refused(store.name(), "the import", key, reason));
         }
         self.check_size(store, &self.value)?;
-        match store.get_latest(key).await {
+        match self.copies.get(store, key).await {
             Ok(entry) if self.equals(entry.as_ref().map(|entry| &entry.value)) => Ok(Found::Equal),
             Ok(Some(entry)) => Ok(Found::Different { version: entry.version }),
             Ok(None) => Ok(Found::Missing),

@@ -1,20 +1,28 @@
 //! `annulus kv delete`: deletes one key, or the application's values under a prefix.
 
+use std::collections::BTreeMap;
+
 use annulus::JSON_PREFIX;
-use annulus::http::types::{Deleted, StoreKeys};
+use annulus::http::extended::KeysWithHidden;
+use annulus::http::types::Deleted;
+use annulus_core::kv::pair::check_key;
 use annulus_core::plural::count;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use futures_util::{StreamExt as _, stream};
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde::Serialize;
 
 use super::progress::Progress;
 use super::{Disks, explain_unknown_recursion, on_disks, path, prefix_path};
-use crate::client::{ApiResponse, Client};
-use crate::output::{Format, key_name};
+use crate::client::retries::with_backoff;
+use crate::client::{ApiResponse, Client, NodeError};
+use crate::output::{Format, escape, key_name};
 
 /// Maximum number of requests in flight.
 const CONCURRENT_DELETES: usize = 16;
+
+/// The retries of a request while the store is overloaded or down. Their pauses add up to 7.5 seconds.
+const RETRIES: u32 = 4;
 
 /// Limits a request to the application's values. A node that cannot apply this limit rejects the request.
 const ONLY_VALUES: &str = "application=true";
@@ -52,28 +60,32 @@ impl DeleteArgs {
     async fn delete_prefix(&self, client: &Client, output: Format) -> Result<()> {
         // An unset variable in a script must not delete all values.
         ensure!(!self.key.is_empty(), "the prefix is empty; give one such as {JSON_PREFIX}");
-        let report = self.select(client).await?;
+        let mut report = self.select(client).await?;
         if !self.dry_run {
             let unconfirmed = self.deleted_earlier(client).await?;
-            self.delete_all(client, &[&report.deleted[..], &unconfirmed].concat()).await?;
+            let failed = self.delete_all(client, &[&report.deleted[..], &unconfirmed].concat()).await?;
+            report.deleted.retain(|key| !failed.contains_key(key));
+            report.failed = failed;
         }
 
         let printed = output.print(&report, || report.text());
-        ensure!(
-            !report.deleted.is_empty() || report.kept.is_empty(),
-            "nothing was deleted, because no key under {:?} is a value of this node's application",
-            self.key
-        );
-        printed
+        report.check(&self.key).and(printed)
     }
 
     async fn select(&self, client: &Client) -> Result<Report> {
         let path = prefix_path(&self.key);
-        let all = client.get::<StoreKeys>(&path).await?;
-        let values = client.get::<StoreKeys>(&format!("{path}&{ONLY_VALUES}")).await;
-        let deleted = values.map_err(explain_unknown_recursion)?.keys.clone();
-        let kept = all.keys.iter().filter(|key| deleted.binary_search(key).is_err()).cloned().collect();
-        Ok(Report { dry_run: self.dry_run, deleted, kept })
+        let all = list(client, &path).await?;
+        let path = format!("{path}&{ONLY_VALUES}");
+        let values = match list(client, &format!("{path}&hidden=true")).await {
+            // Release 0.1.5 cannot check for hidden keys.
+            Err(error) if NodeError::has_status(&error, StatusCode::BAD_REQUEST) => list(client, &path).await,
+            values => values,
+        };
+        let values = values.map_err(explain_unknown_recursion)?;
+
+        let deleted = values.visible.keys.clone();
+        let kept = all.visible.keys.iter().filter(|key| deleted.binary_search(key).is_err()).cloned().collect();
+        Ok(Report { dry_run: self.dry_run, deleted, kept, failed: BTreeMap::new(), hidden: values.hidden.clone() })
     }
 
     /// Returns the deleted keys that `--disks` must also wait for. An attempt that failed may have left their deletes
@@ -83,25 +95,50 @@ impl DeleteArgs {
             return Ok(Vec::new());
         }
         let path = format!("{}&{ONLY_VALUES}&deleted=true", prefix_path(&self.key));
-        Ok(client.get::<StoreKeys>(&path).await?.keys.clone())
+        Ok(list(client, &path).await?.visible.keys.clone())
     }
 
-    async fn delete_all(&self, client: &Client, keys: &[String]) -> Result<()> {
+    /// Returns the keys that cannot be deleted, with the causes. Stops at an error that would fail other keys too.
+    async fn delete_all(&self, client: &Client, keys: &[String]) -> Result<BTreeMap<String, String>> {
+        // With `--disks`, status 503 means that the node has waited for the disks in vain.
+        let retries = if self.disks.parameter().is_some() { 0 } else { RETRIES };
+        let requests = stream::iter(keys).map(|key| with_backoff(retries, move || self.delete(client, key)));
+        let mut responses = requests.buffered(CONCURRENT_DELETES).zip(stream::iter(keys));
+
         let mut progress = Progress::new("deleting", Some(keys.len()));
-        let mut responses = stream::iter(keys).map(|key| self.delete(client, key)).buffered(CONCURRENT_DELETES);
-        for key in keys {
-            let response = responses.next().await.transpose().map_err(explain_unknown_recursion);
-            response.with_context(|| {
-                let total = count(keys.len(), "key");
-                format!(
-                    "the delete stopped at {key:?}, with {} of {total} complete, and can be repeated",
-                    progress.done()
-                )
-            })?;
+        let mut failed = BTreeMap::new();
+        while let Some((response, key)) = responses.next().await {
+            match response {
+                Ok(_) => {}
+                Err(error) if concerns_only(key, &error) => _ = failed.insert(key.clone(), format!("{error:#}")),
+                Err(error) => {
+                    let done = progress.done() - failed.len();
+                    let total = count(keys.len(), "key");
+                    return Err(explain_unknown_recursion(error).context(format!(
+                        "the delete stopped at {key:?}, with {done} of {total} complete, and can be repeated"
+                    )));
+                }
+            }
             progress.advance(1);
         }
-        Ok(())
+        Ok(failed)
     }
+}
+
+async fn list(client: &Client, path: &str) -> Result<ApiResponse<KeysWithHidden>> {
+    with_backoff(RETRIES, || client.get(path)).await
+}
+
+/// Returns `true` if the cause of `error` is the name of `key`, its content, or an access rule for it.
+fn concerns_only(key: &str, error: &anyhow::Error) -> bool {
+    if check_key(key).is_err() || path(key).is_err() {
+        return true;
+    }
+    error.downcast_ref::<NodeError>().is_some_and(|error| match error.status {
+        // A store's refusal, and not that of an observer or of a node that accepts no changes.
+        StatusCode::FORBIDDEN => error.message.contains(" of key "),
+        status => status == StatusCode::UNPROCESSABLE_ENTITY,
+    })
 }
 
 /// The outcome of a recursive delete.
@@ -109,11 +146,37 @@ impl DeleteArgs {
 struct Report {
     dry_run: bool,
     deleted: Vec<String>,
-    /// The other keys under the prefix.
+    /// The keys under the prefix that are not the application's values.
     kept: Vec<String>,
+    /// The values that could not be deleted, with the causes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    failed: BTreeMap<String, String>,
+    /// The prefixes under which the store's access rules may hide further keys.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    hidden: Vec<String>,
 }
 
 impl Report {
+    /// Fails if values may be left under `prefix`, or if it has only other keys.
+    fn check(&self, prefix: &str) -> Result<()> {
+        let mut causes = Vec::new();
+        if !self.failed.is_empty() {
+            causes.push(format!("{} failed; remove those with the store's own tools", count(self.failed.len(), "key")));
+        }
+        for hidden in &self.hidden {
+            causes.push(format!(
+                "the store's ACLs may hide keys under {hidden:?} from this node; add the missing rule to its token"
+            ));
+        }
+        let verb = if self.dry_run { "would be" } else { "is" };
+        ensure!(causes.is_empty(), "the delete {verb} incomplete, because {}", causes.join(", and "));
+        ensure!(
+            !self.deleted.is_empty() || self.kept.is_empty(),
+            "nothing was deleted, because no key under {prefix:?} is a value of this node's application"
+        );
+        Ok(())
+    }
+
     fn text(&self) -> String {
         let tense = if self.dry_run { "would be " } else { "" };
         let mut text = String::new();
@@ -122,6 +185,9 @@ impl Report {
         }
         for key in &self.kept {
             text += &format!("{}: {tense}kept, because it is not a value of this node's application\n", key_name(key));
+        }
+        for (key, cause) in &self.failed {
+            text += &format!("{}: FAILED: {}\n", key_name(key), escape(cause));
         }
         text + &format!("{} {tense}deleted, {} kept", count(self.deleted.len(), "key"), self.kept.len())
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use annulus::http::types::Imported;
 use annulus_core::kv::backup::{Encoder, Record};
@@ -18,8 +19,11 @@ use crate::client::Client;
 use crate::output::Format;
 use crate::output::log::print_stderr;
 
-/// Maximum number of keys in one request, which a slow store must write within the client's timeout.
+/// Maximum number of keys in one request, which a slow store must write within [`REQUEST_TIMEOUT`].
 const KEYS_PER_REQUEST: usize = 128;
+
+/// Longer than the node's own limit. Beside a store with a rate limit, the node pauses between keys.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(130);
 
 /// The size at which a request takes no more keys. It then stays within the node's limit, even with the largest value.
 const BYTES_PER_REQUEST: usize = 256 << 10;
@@ -92,7 +96,7 @@ impl ImportArgs {
 
         let mut records = source.records()?;
         while let Some(batch) = next_batch(&mut records)? {
-            let response = client.request::<Imported>(Method::POST, &path, Some(batch)).await;
+            let response = client.request_within::<Imported>(REQUEST_TIMEOUT, Method::POST, &path, Some(batch)).await;
             let response = response.map_err(explain_missing_route).map_err(explain_unknown_parameter)?;
             report.add_batch(&response);
             progress.advance(response.keys.len());

@@ -5,7 +5,6 @@ mod differences;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use annulus::config::StoreName;
 use annulus::migration::Resolution;
@@ -13,14 +12,15 @@ use annulus_core::plural::count;
 use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::{StreamExt as _, stream};
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 use serde::Serialize;
 use serde_json::json;
 
 use self::differences::Differences;
 use super::confirm::{confirm, is_interactive};
 use super::progress::{STALL_LIMIT, stall_error};
-use crate::client::{ApiResponse, Client, NodeArgs, NodeError};
+use crate::client::retries::with_backoff;
+use crate::client::{ApiResponse, Client, NodeArgs};
 use crate::output::log::print_stderr;
 use crate::output::{Format, escape, key_name, print_text};
 
@@ -31,7 +31,6 @@ const CONCURRENT_KEYS: usize = 16;
 
 /// The retries of a key when a store becomes unavailable after the comparison. The backoff doubles each time.
 const RETRIES: u32 = 6;
-const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ResolveArgs {
@@ -183,17 +182,11 @@ impl Resolver<'_> {
 
 /// Resolves one key.
 async fn send(client: &Client, body: String, retries: u32) -> anyhow::Result<ApiResponse<Resolution>> {
-    let mut failures = 0;
-    loop {
+    let attempt = || async {
         let request = client.request_untimed(Method::POST, PATH, Some(body.clone()));
-        match tokio::time::timeout(STALL_LIMIT, request).await.map_err(|_| stall_error(client))? {
-            Err(error) if NodeError::has_status(&error, StatusCode::SERVICE_UNAVAILABLE) && failures < retries => {}
-            response => return response,
-        }
-
-        tokio::time::sleep(FIRST_BACKOFF * 2_u32.pow(failures)).await;
-        failures += 1;
-    }
+        tokio::time::timeout(STALL_LIMIT, request).await.map_err(|_| stall_error(client))?
+    };
+    with_backoff(retries, attempt).await
 }
 
 /// The command's result.

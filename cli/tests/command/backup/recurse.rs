@@ -1,15 +1,16 @@
 //! `annulus kv delete --recurse` and `annulus kv watch --recurse`.
 
 use annulus::Config;
-use annulus::config::RingConfig;
+use annulus::config::{RingConfig, StoreKind};
 use annulus::http::{Api, Method, in_process};
 use annulus::kv::LwwMap;
 use annulus::node::NodeBuilder;
 use annulus_testkit::cluster::fleet::until;
+use annulus_testkit::servers::consul::Consul;
 use serde_json::{Value, json};
 
 use super::application::{Application, with_types};
-use super::single;
+use super::{mirrored, single};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prefix_is_watched_and_deleted() {
@@ -63,4 +64,48 @@ async fn rings_and_records_are_kept_even_under_an_applications_prefix() {
         assert_eq!(api.handle(request).await.status(), 409, "{key}");
     }
     assert_eq!(app.node.store().list("collectors/").await.unwrap(), kept);
+}
+
+const MANAGEMENT: &str = "6e6a6f10-0000-4000-8000-000000000001";
+const TOKEN: &str = "6e6a6f10-0000-4000-8000-000000000002";
+
+fn manage(consul: &Consul, path: &str, body: &Value) {
+    let response = consul.request("PUT", &format!("/v1/{path}?token={MANAGEMENT}"), body.to_string().as_bytes());
+    assert!(response.starts_with("HTTP/1.0 200"), "{response}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_that_cannot_be_addressed_changed_or_seen_are_reported_and_the_others_deleted() {
+    let Some(consul) = Consul::start_acl(MANAGEMENT) else { return };
+    let rules = r#"
+        key_prefix "" { policy = "write" }
+        key "map/app/locked" { policy = "read" }
+        key "map/other/secret" { policy = "deny" }"#;
+    manage(&consul, "acl/policy", &json!({ "Name": "node", "Rules": rules }));
+    manage(&consul, "acl/token", &json!({ "SecretID": TOKEN, "Policies": [{ "Name": "node" }] }));
+    // Only a transaction can store a name with two slashes in a row.
+    for key in ["map/app//odd", "map/app/locked", "map/other/secret"] {
+        manage(&consul, "txn", &json!([{ "KV": { "Verb": "set", "Key": key, "Value": "oA==" } }]));
+    }
+
+    for is_migrating in [false, true] {
+        let configure = |config: &mut Config| {
+            config.kv.store = StoreKind::Consul;
+            if is_migrating {
+                mirrored(config, "consul", "memberlist");
+            }
+            config.kv.consul.host = consul.host();
+            config.kv.consul.acl_token = TOKEN.into();
+        };
+        let app = Application::start("a", configure, with_types).await;
+        for key in ["map/app/a", "map/app/z", "map/other/a"] {
+            app.update(key, |map: &mut LwwMap<f64>| map.insert(app.node.now(), "x", 1.0)).await;
+        }
+
+        let failures = ["map/app//odd: FAILED", "map/app/locked: FAILED", "2 keys deleted", "2 keys failed"];
+        app.run("kv delete --recurse map/app/", 1, &failures);
+        assert_eq!(app.run("kv list map/app/", 0, &[]), "map/app//odd\nmap/app/locked\n");
+        app.run("kv delete --recurse map/other/", 1, &["1 key deleted", r#"ACLs may hide keys under "map/other/""#]);
+        app.node.stop().await;
+    }
 }

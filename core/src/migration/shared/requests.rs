@@ -8,7 +8,7 @@
 
 pub(crate) mod backoff;
 pub(crate) mod batch;
-mod batch_limit;
+pub(crate) mod batch_limit;
 pub(crate) mod budget;
 pub(crate) mod job;
 pub(crate) mod schedule;

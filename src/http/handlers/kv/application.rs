@@ -12,15 +12,30 @@ use crate::node::Node;
 /// Returns the application's keys under `prefix`.
 pub(super) async fn keys(node: &Node, prefix: &str) -> Result<Vec<String>, StoreError> {
     let mut keys = BTreeSet::new();
-    // The store's access rules may permit listing only the registered prefixes.
-    for Scope { name, .. } in Scope::all(&node.codecs()) {
-        if name.starts_with(prefix) {
-            keys.extend(node.store().list(&name).await?);
-        } else if prefix.starts_with(&name) {
-            keys.extend(node.store().list(prefix).await?);
-        }
+    for listed in listed_prefixes(node, prefix) {
+        keys.extend(node.store().list(&listed).await?);
     }
     Ok(keys.into_iter().filter(|key| has_key(node, key)).collect())
+}
+
+/// Returns the prefixes under which the primary store's access rules may hide keys from [`keys`].
+pub(super) async fn hidden_prefixes(node: &Node, prefix: &str) -> Result<Vec<String>, StoreError> {
+    let mut hidden = Vec::new();
+    for listed in listed_prefixes(node, prefix) {
+        if node.may_hide_keys(&listed).await? {
+            hidden.push(listed);
+        }
+    }
+    Ok(hidden)
+}
+
+/// Returns the parts of `prefix` that have a registered type. The store's access rules may permit listing only those.
+fn listed_prefixes(node: &Node, prefix: &str) -> BTreeSet<String> {
+    let narrower = |Scope { name, .. }| match name.starts_with(prefix) {
+        true => Some(name),
+        false => prefix.starts_with(&name).then(|| prefix.to_owned()),
+    };
+    Scope::all(&node.codecs()).into_iter().filter_map(narrower).collect()
 }
 
 /// Returns the application's deleted keys under `prefix` that gossip still remembers, if gossip is the primary store.

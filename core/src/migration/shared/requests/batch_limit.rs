@@ -9,30 +9,33 @@ use crate::kv::StoreError;
 
 /// A read in flight.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SentRead {
-    pub(super) keys: usize,
+pub struct SentRead {
+    /// The number of keys.
+    pub keys: usize,
     /// When half of the timeout has passed.
-    pub(super) slow_at: Instant,
+    pub slow_at: Instant,
 }
 
 /// The most keys that one requester reads from one store in a request. There is no limit until a batch fails.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct BatchLimit(Option<usize>);
+pub struct BatchLimit(Option<usize>);
 
 impl BatchLimit {
     /// Returns the batch size for a store that accepts `max_batch` keys.
-    pub(super) fn size(self, max_batch: usize) -> usize {
+    #[must_use]
+    pub fn size(self, max_batch: usize) -> usize {
         self.0.map_or(max_batch, |limit| limit.min(max_batch))
     }
 
-    pub(super) fn on_response(&mut self, read: SentRead, now: Instant) {
+    /// Handles a response. A quick one lets batches grow again.
+    pub fn on_response(&mut self, read: SentRead, now: Instant) {
         if now < read.slow_at {
             self.0 = self.0.map(|limit| limit.max(read.keys.saturating_mul(2)));
         }
     }
 
     /// Handles an outage error, which is the last of `failures` in a row.
-    pub(super) fn on_failure(&mut self, read: SentRead, error: &StoreError, failures: u32, now: Instant) {
+    pub fn on_failure(&mut self, read: SentRead, error: &StoreError, failures: u32, now: Instant) {
         if read.keys == 1 {
             return;
         }
