@@ -1,4 +1,4 @@
-//! Guided steps back while the new store is full or slow, in virtual time.
+//! Guided steps back while the new store is full or slow, and the way back after a seal, in virtual time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -118,4 +118,53 @@ fn a_rollback_interrupts_the_long_comparison_of_a_seal() {
     let ordered = cluster.elapsed();
     reach(&cluster, GuideOrder { back: true, ..GuideOrder::to(Stage::Shadow) });
     assert!(cluster.elapsed() < ordered + 10 * SECOND);
+}
+
+#[test]
+fn an_empty_key_that_was_deleted_after_the_seal_does_not_return_on_the_way_back() {
+    let is_reversed = Arc::new(AtomicBool::new(false));
+    let direction = is_reversed.clone();
+    let mut cluster = Cluster::builder(3)
+        .backend("old", MemoryBackend::default())
+        .configure(move |_, config| {
+            let old = "old".parse::<StoreName>().unwrap();
+            let gossip = "memberlist".parse::<StoreName>().unwrap();
+            match direction.load(Ordering::Relaxed) {
+                true => config.kv.set_multi(gossip, old),
+                false => config.kv.set_multi(old, gossip),
+            }
+            config.migration.enabled = true;
+            config.migration.steady_for = Duration::ZERO;
+        })
+        .build_with(|_, node| node.values::<LwwMap<u32>>(PREFIX))
+        .start();
+    let values = |cluster: &Cluster| cluster.node(0).kv::<LwwMap<u32>>(PREFIX);
+    let change = |key: &str, is_removed: bool| {
+        let now = cluster.node(0).now();
+        let edit = |map: &mut LwwMap<u32>| {
+            match is_removed {
+                true => _ = map.remove(now, "entry"),
+                false => map.insert(now, "entry", 1),
+            }
+            Ok::<(), String>(())
+        };
+        cluster.run(values(&cluster).update(key, edit)).unwrap();
+    };
+    change("kept", false);
+    change("deleted", false);
+    change("deleted", true);
+    for stage in [Stage::Flipped, Stage::Sealed, Stage::Clean] {
+        reach(&cluster, GuideOrder::to(stage));
+    }
+    cluster.run(values(&cluster).delete("deleted")).unwrap();
+
+    is_reversed.store(true, Ordering::Relaxed);
+    for number in 0..3 {
+        cluster.leave(number);
+        cluster.restart(number);
+        cluster.complete();
+    }
+    reach(&cluster, GuideOrder::to(Stage::Flipped));
+    assert_eq!(cluster.node(0).primary_store().as_str(), "old");
+    assert_eq!(cluster.run(values(&cluster).list()).unwrap(), ["kept"]);
 }

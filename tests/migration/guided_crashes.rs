@@ -23,6 +23,34 @@ fn primary(node: &Node) -> StoreKind {
     node.migration().unwrap().primary
 }
 
+/// Returns a fleet in which node 0 leads a flip, and these canaries have flipped.
+fn soaking(canaries: &[usize]) -> Cluster {
+    let cluster = guided::fleet(NODES, 1);
+    let canary = canaries.iter().map(|number| cluster.node(*number).id().to_owned()).collect();
+    cluster.run(cluster.node(0).guide_strict(GuideOrder { canary, ..order(Stage::Flipped) })).unwrap();
+    let has_flipped = |number: &usize| primary(cluster.node(*number)) == StoreKind::Memberlist;
+    cluster.until("the canaries read gossip", || canaries.iter().all(has_flipped));
+    cluster
+}
+
+#[test]
+fn a_flip_continues_without_a_canary_that_has_left() {
+    let mut cluster = soaking(&[2, 3]);
+    cluster.leave(3);
+    wait_for(&cluster, 0, Stage::Flipped);
+}
+
+#[test]
+fn a_flip_ends_at_once_when_its_last_canary_has_left() {
+    let mut cluster = soaking(&[3]);
+    cluster.leave(3);
+    cluster.advance(5 * SECOND);
+    let last = cluster.run(cluster.node(0).guide_status()).unwrap().epoch.unwrap();
+    assert_eq!(last.goal, Stage::Shadow);
+    assert!(last.reason.contains("every canary has left the fleet (node-3)"), "{}", last.reason);
+    wait_for(&cluster, 0, Stage::Shadow);
+}
+
 #[test]
 fn guided_migration_flips_the_canary_first_and_rolls_back() {
     let cluster = guided::fleet(NODES, 1);

@@ -14,6 +14,7 @@ mod dskit_files;
 mod escaping;
 mod explain;
 mod fleet_status;
+mod guided;
 mod help;
 mod http_client;
 mod input_files;

@@ -1,9 +1,15 @@
 //! Computes the leader's next decision.
 
+use std::collections::BTreeSet;
+
 use super::ack::{Ack, Fleet};
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::verdict::{StepCheck, describe};
 use crate::kv::StoreNames;
+use crate::wording::list;
+
+/// Maximum number of canaries that a reason names.
+const MAX_NAMED: usize = 10;
 
 /// The leader's next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,6 +110,24 @@ pub fn advance(
             waits => Next::Wait(waits),
         },
     }
+}
+
+/// Returns the decision that takes the canaries that have left gracefully out of a canary commit, if there are any.
+///
+/// The other canaries carry on. Without any, the fleet returns, because no node would have tried the new store.
+pub(super) fn without_departed(id: &EpochId, latest: &Epoch, has_left: impl Fn(&str) -> bool) -> Option<Epoch> {
+    let Step::Commit { next, only: Some(canaries) } = &latest.step else { return None };
+    let staying: BTreeSet<String> = canaries.iter().filter(|node| !has_left(node)).cloned().collect();
+    if staying.len() == canaries.len() {
+        return None;
+    }
+    if staying.is_empty() {
+        let names = list(canaries, MAX_NAMED);
+        let reason = format!("every canary has left the fleet ({names}); repeat the flip with a running node");
+        return Some(Epoch { reason, ..latest.successor(id, latest.stage, Step::Return, latest.stage) });
+    }
+    let step = Step::Commit { next: *next, only: Some(staying.clone()) };
+    Some(Epoch { canary: Some(staying), ..latest.successor(id, latest.stage, step, latest.goal) })
 }
 
 /// Returns whether `one` is a different decision with the same number as `id`.

@@ -17,6 +17,8 @@ pub(super) struct Participants {
     list: Arc<[Arc<Member>]>,
     /// The participants, each with the time at which it went missing, if it did.
     known: BTreeMap<NodeName, Option<Instant>>,
+    /// The members that have left gracefully, each with the time at which that was noticed.
+    left: BTreeMap<NodeName, Instant>,
     /// The time of the first update.
     started: Option<Instant>,
 }
@@ -46,6 +48,17 @@ impl Participants {
         });
         let live = members.iter().filter(|member| member.is_live() && takes_part(member));
         self.known.extend(live.map(|member| (member.name.clone(), None)));
+
+        for member in members.iter().filter(|member| member.state == MemberState::Left) {
+            self.left.entry(member.name.clone()).or_insert(now);
+        }
+        let known = &self.known;
+        self.left.retain(|name, since| !known.contains_key(name) && now.saturating_duration_since(*since) < RETENTION);
+    }
+
+    /// Returns whether a node has left gracefully, and has not returned.
+    pub(super) fn has_left(&self, name: &str) -> bool {
+        self.left.contains_key(&NodeName::from(name))
     }
 
     /// Returns the missing participants.
@@ -109,6 +122,7 @@ mod tests {
         assert_eq!(gone(&participants), ["b"], "nodes that left and Go members do not count");
         participants.update(&members(&[("a", Alive)]), at(11));
         assert_eq!(gone(&participants), ["b", "c"]);
+        assert!(participants.has_left("d") && !participants.has_left("b") && !participants.has_left("c"));
         participants.expire(at(69));
         assert!(participants.contains("b") && !participants.contains("d"));
         participants.expire(at(70));

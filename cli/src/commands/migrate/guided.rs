@@ -49,6 +49,9 @@ const MAX_LEADERLESS_POLLS: u32 = 30;
 /// How long to keep retrying a node that stops responding. It may be busy with its own flip and still be leading.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
+const NODE_STOPPED: &str = "the node stopped responding in the middle of the migration. Repeat this command on another \
+                            node, with --node URL, and it continues from the last decision";
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct LeadArgs {
     /// Reason to record in the migration log.
@@ -185,6 +188,9 @@ impl LeadArgs {
             send_order(&client, &GuideOrder { check_only: true, ..order.clone() }, strict).await?;
             print_stderr(&format!("annulus: begins in {}", format_duration(Duration::from_secs(wait.as_secs()))));
             tokio::time::sleep(wait).await;
+            let gone = "the node stopped responding before the time in --at, so nothing has begun. Repeat this command \
+                        on another node, with --node URL";
+            client.get::<GuideStatus>(PATH).await.context(gone)?;
             // Membership may have changed during the wait.
             order.canary = first(&client, &selectors).await?;
         }
@@ -280,7 +286,9 @@ async fn follow(
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
-            answer => answer?,
+            // A failure of the first request of `watch` is no sign that the node has stopped.
+            answer if goal.is_none() && heard.is_none() => answer?,
+            answer => answer.context(NODE_STOPPED)?,
         };
         heard = Some(Instant::now());
         // Some warnings arise during the backfill and end with the flip.

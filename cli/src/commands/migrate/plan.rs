@@ -77,7 +77,7 @@ pub(crate) struct MigrationPlan {
     /// A warning about application keys, if the migration leads to gossip.
     #[serde(skip_serializing_if = "Option::is_none")]
     cas_warning: Option<String>,
-    /// The current uses of the old store, unless the plan returns to it.
+    /// The current uses of the old store, unless the plan returns to it or reverses a finished migration.
     #[serde(skip_serializing_if = "Option::is_none")]
     retirement: Option<Retirement>,
     /// Suggested next commands.
@@ -238,13 +238,21 @@ impl MigrationPlan {
         let flips = !order.back && way[1..].contains(&Stage::Flipped) && !order.overrides.contains_key(STEADY);
         let draw_anew = settings.rings.iter().filter(|ring| !order.back && ring.regenerates_tokens());
         let to_gossip = !order.back && store_names.of(stores.1) == StoreKind::Memberlist;
+        // Until the way back has begun, the node reports on the finished migration, whose old store is now the target.
+        let old = store_names.of(stores.0);
+        let retirement = if order.back { None } else { Some(retirement::fetch(client, old).await) };
+        let follows_another = running.is_none() && guide.epoch.as_ref().is_some_and(|last| last.stage == Stage::Clean);
         Ok(Self {
-            retirement: if order.back { None } else { Some(retirement::fetch(client, store_names.of(stores.0)).await) },
+            retirement: retirement.filter(|retirement| retirement.store == old),
             cas_warning: if to_gossip { cas_warning(client).await } else { None },
             steady_for: flips.then(|| settings.migration.steady_for.clone()),
             new_tokens_at_restart: draw_anew.map(|ring| ring.name.clone()).collect(),
             takes_s: takes.saturating_add(checked).as_secs_f64().round() as u64,
-            next_steps: guide.next_steps.clone(),
+            next_steps: if follows_another && stage == Stage::Wired {
+                vec!["annulus migrate mirror".to_owned()]
+            } else {
+                guide.next_steps.clone()
+            },
             possible: at == goal,
             safe: at == goal && refusal.is_none() && verdict.is_safe() && !estimate.is_too_large(),
             refusal,

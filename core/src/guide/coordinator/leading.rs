@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::Coordinator;
 use crate::clock::Now;
+use crate::guide::advance::without_departed;
 use crate::guide::last_check::LastCheck;
 use crate::guide::{Chain, Countdown, Epoch, EpochId, Fleet, Leader, Next, Stage, Step};
 use crate::kv::Mergeable as _;
@@ -132,6 +133,12 @@ impl Coordinator {
         if !fleet.nodes.contains_key(&self.config.own) {
             self.waits = vec!["this node to appear in its own member list".to_owned()];
             return None;
+        }
+        let has_left = |node: &str| self.participants.has_left(node);
+        if let Some(epoch) = without_departed(id, latest, has_left)
+            && fleet.minority(&latest.overrides).is_none()
+        {
+            return Some(Proposal { follows: id.clone(), epoch, starts: false, check: None });
         }
         match self.leader.decide((id, latest), fleet, self.config.patience, now, self.config.names) {
             Next::Done => self.resign(),

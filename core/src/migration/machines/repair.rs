@@ -9,7 +9,7 @@
 //! new store, so a permitted repair has seen no such write.
 //!
 //! A repair that removes data also needs a report from every node, and a key that this migration has copied. Any other
-//! key may belong to another cluster.
+//! key may belong to another cluster. The exception is a key without entries, whose removal loses no data.
 
 mod lookout;
 
@@ -42,8 +42,16 @@ pub(crate) enum Request {
     Copy(Arc<str>),
     /// The secondary's value of this key needs more than a copy.
     Overwrite(Arc<str>, Overwrite),
+    /// Only the secondary has this key, and its value there has no entries.
+    RemoveEmpty(Arc<str>, Overwrite),
     /// The sweep with this number has read all keys.
     SweepEnd(u64),
+}
+
+impl Request {
+    const fn overwrites(&self) -> bool {
+        matches!(self, Self::Overwrite(..) | Self::RemoveEmpty(..))
+    }
 }
 
 /// See the [module documentation](self).
@@ -137,7 +145,7 @@ impl Repair {
 
     /// Queues work for the next visit.
     pub(crate) fn request(&mut self, request: Request, now: Now) {
-        self.notes.change |= matches!(request, Request::Overwrite(..));
+        self.notes.change |= request.overwrites();
         self.waiting.push(request);
         self.due = Some(now.mono);
     }
@@ -168,7 +176,12 @@ impl Repair {
 
     /// Returns whether the last visit permitted removals from this key.
     pub(crate) fn may_overwrite(&self, key: &str) -> bool {
-        self.permit == Permit::All && self.copied.contains(&key_id(key))
+        self.may_remove_empty() && self.copied.contains(&key_id(key))
+    }
+
+    /// Returns whether the last visit permitted the removal of keys without entries.
+    pub(crate) fn may_remove_empty(&self) -> bool {
+        self.permit == Permit::All
     }
 
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
@@ -307,23 +320,29 @@ impl Repair {
         if permit < Permit::All {
             shared.requests.cancel_all(Requester::Repair);
         }
-        let has_overwrites = visit.requests.iter().any(|request| matches!(request, Request::Overwrite(..)));
+        let has_overwrites = visit.requests.iter().any(Request::overwrites);
         self.release(shared, visit.requests, has_overwrites && all_report(shared));
     }
 
     fn release(&self, shared: &mut Shared, requests: Vec<Request>, all_report: bool) {
         for request in requests {
+            let is_permitted = match &request {
+                Request::Overwrite(key, _) => self.may_overwrite(key),
+                _ => self.may_remove_empty(),
+            };
             match request {
                 Request::Copy(key) => shared.signal(Signal::CopyDecided(key, self.permit)),
                 Request::SweepEnd(number) => shared.signal(Signal::SweepEnded(number)),
-                Request::Overwrite(key, overwrite) if all_report && self.may_overwrite(&key) => {
+                Request::Overwrite(key, overwrite) | Request::RemoveEmpty(key, overwrite)
+                    if all_report && is_permitted =>
+                {
                     shared.requests.submit(
                         Job::Repair(key.clone()),
                         shared.other(),
                         Task::Overwrite { key, overwrite },
                     );
                 }
-                Request::Overwrite(..) => {}
+                Request::Overwrite(..) | Request::RemoveEmpty(..) => {}
             }
         }
     }

@@ -241,6 +241,10 @@ impl Sweep {
         let is_repairing = findings.differing.values().any(|finding| finding.is_repaired);
         self.sweep_by(shared, now.mono + if is_repairing { period } else { period.max(pause(reads)) });
         self.awaited.take_if(|awaited| *awaited <= number);
+        // Repair has resumed since, which does not change the circumstances.
+        if findings.has_ignored_empty && !shared.durable.record.known.is_stopped() {
+            self.confirm(shared, now);
+        }
         self.last = Some(Last { findings, circumstances, ended: now.mono });
         self.error = None;
 

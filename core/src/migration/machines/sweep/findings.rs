@@ -16,6 +16,8 @@ pub(crate) struct Findings {
     pub(crate) has_values: bool,
     pub(crate) differing: BTreeMap<Arc<str>, Finding>,
     pub(crate) unreadable: BTreeSet<Arc<str>>,
+    /// Whether a [`Mismatch::EmptyInSecondary`] was ignored, because repair was stopped.
+    pub(crate) has_ignored_empty: bool,
 }
 
 /// A key that differs between the stores.
@@ -35,6 +37,8 @@ pub(crate) struct Finding {
 pub(crate) enum Mismatch {
     OnlyPrimary,
     OnlySecondary,
+    /// Only the secondary has the key, without entries. No data differs, but a flip would list the key again.
+    EmptyInSecondary,
     Entries(ValueParity),
 }
 
@@ -77,6 +81,7 @@ impl Findings {
             match &finding.mismatch {
                 Mismatch::OnlyPrimary => report.only_primary.add(key),
                 Mismatch::OnlySecondary => report.only_secondary.add(key),
+                Mismatch::EmptyInSecondary => {}
                 Mismatch::Entries(entries) => _ = report.values.insert(key.to_string(), entries.clone()),
             }
         }

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use super::findings::{Finding, Findings, Mismatch};
 use crate::clock::Now;
-use crate::kv::Value;
+use crate::kv::{Value, undecodable};
 use crate::migration::machines::repair::{Repair, Request};
 use crate::migration::model::comparison::ValueParity;
 use crate::migration::model::config::side::Side;
 use crate::migration::model::message::Task;
 use crate::migration::model::missing::missing;
 use crate::migration::model::progress::Progress;
-use crate::migration::model::values::{Difference, Overwrite, is_membership, union};
+use crate::migration::model::values::{Difference, Overwrite, is_membership, live, union};
 use crate::migration::shared::requests::job::{Job, Requester, SweepJob};
 use crate::migration::shared::{Shared, Signal};
 use crate::ring::Desc;
@@ -120,6 +120,9 @@ impl Run {
             return;
         }
         self.findings.has_values |= !is_membership;
+        let is_empty_copy = original.is_none() && !is_membership && is_stale_and_empty(shared, sample, now);
+        self.findings.has_ignored_empty |= is_empty_copy && shared.durable.record.known.is_stopped();
+        let is_leftover = is_empty_copy && self.all_report && repair.may_remove_empty();
         let Suspect { difference, since, copy_read_at, pause } = match suspect {
             Some(last) => {
                 Suspect { difference: last.difference.lasting(original, copy, now), pause: last.pause * 2, ..last }
@@ -134,7 +137,8 @@ impl Run {
         if !is_membership && original.is_some() && difference.extra.is_none() && shared.durable.mirror {
             repair.mark_copied(&key);
         }
-        if !difference.is_empty() && copy_read_at + pause <= since + shared.grace() {
+        let differs = !difference.is_empty() || is_leftover;
+        if differs && copy_read_at + pause <= since + shared.grace() {
             self.suspects.insert(key.clone(), Suspect { difference, since, copy_read_at, pause });
             return read_at(shared, key, now.mono + pause);
         }
@@ -143,6 +147,14 @@ impl Run {
         } else {
             self.findings.keys[0] += usize::from(original.is_some());
             self.findings.keys[1] += usize::from(copy.is_some());
+        }
+        if is_leftover {
+            let overwrite = Overwrite { seen: sample.clone(), with: None };
+            let waits_since = self.request_once_heard(repair, &key, Request::RemoveEmpty(key.clone(), overwrite), now);
+            let finding =
+                Finding { mismatch: Mismatch::EmptyInSecondary, is_membership, is_repaired: true, waits_since };
+            self.findings.differing.insert(key, finding);
+            return;
         }
         if difference.is_empty() {
             return;
@@ -155,12 +167,8 @@ impl Run {
             _ if !shared.durable.mirror => false,
             _ if shared.durable.outbox[shared.other().index()].deletes(&key) => true,
             Some(seen) if needs_more && !is_membership && self.all_report && repair.may_overwrite(&key) => {
-                let seen_at = self.waiting.remove(&key).unwrap_or(now.unix_secs());
-                waits_since = (seen_at >= self.heard_since).then_some(seen_at);
-                if waits_since.is_none() {
-                    let overwrite = Overwrite { seen: seen.clone(), with: original.cloned() };
-                    repair.request(Request::Overwrite(key.clone(), overwrite), now);
-                }
+                let overwrite = Overwrite { seen: seen.clone(), with: original.cloned() };
+                waits_since = self.request_once_heard(repair, &key, Request::Overwrite(key.clone(), overwrite), now);
                 true
             }
             _ if mismatch.has_missing() && (is_membership || repair.may_copy()) => {
@@ -171,6 +179,25 @@ impl Run {
         };
         self.findings.differing.insert(key, Finding { mismatch, is_membership, is_repaired, waits_since });
     }
+
+    /// Requests a repair of `key` if every live instance was heard from after the difference was first seen. Otherwise
+    /// returns that time, for [`Finding::waits_since`].
+    fn request_once_heard(&mut self, repair: &mut Repair, key: &str, request: Request, now: Now) -> Option<i64> {
+        let seen_at = self.waiting.remove(key).unwrap_or(now.unix_secs());
+        if seen_at >= self.heard_since {
+            return Some(seen_at);
+        }
+        repair.request(request, now);
+        None
+    }
+}
+
+/// Returns whether `copy`, of a key that the primary lacks, is an empty value from an earlier use of the new store.
+///
+/// An empty value that only the old store has is not stale, because the backfill does not copy those.
+fn is_stale_and_empty(shared: &Shared, copy: &Value, now: Now) -> bool {
+    let is_before_flip = shared.durable.mirror && shared.durable.primary == Side::A;
+    is_before_flip && live(Some(copy), now).is_none() && undecodable::entries_of(copy).is_none()
 }
 
 /// Compares a key's two values.
