@@ -80,7 +80,8 @@ async fn keys_that_cannot_be_addressed_changed_or_seen_are_reported_and_the_othe
     let rules = r#"
         key_prefix "" { policy = "write" }
         key "map/app/locked" { policy = "read" }
-        key "map/other/secret" { policy = "deny" }"#;
+        key_prefix "map/other/" { policy = "deny" }
+        key "map/other/a" { policy = "write" }"#;
     manage(&consul, "acl/policy", &json!({ "Name": "node", "Rules": rules }));
     manage(&consul, "acl/token", &json!({ "SecretID": TOKEN, "Policies": [{ "Name": "node" }] }));
     // Only a transaction can store a name with two slashes in a row.
