@@ -7,6 +7,7 @@ mod merge;
 mod names;
 mod protected;
 mod put;
+mod rate_limits;
 mod raw;
 mod recurse;
 mod saved_forms;
