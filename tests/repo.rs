@@ -169,8 +169,7 @@ fn the_modules_of_kv_import_in_one_direction() {
         let path = file.strip_prefix(&root).unwrap().to_str().unwrap().replace('\\', "/");
         faults.extend(check_kv(&path, &fs::read_to_string(file).unwrap()));
     }
-    // A value can point to the gossip store's `Slot`.
-    assert_eq!(faults, ["value.rs must not import `gossip`"]);
+    assert_eq!(faults, Vec::<String>::new());
 }
 
 /// Returns the forbidden imports of a file in `core/src/kv`, outside its tests. An import through the re-exports in

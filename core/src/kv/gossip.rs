@@ -57,7 +57,7 @@ pub use self::state::fleet::Fleet;
 pub use self::state::history::{MessageWay, RecordedMessage, RecordedMessages};
 pub use self::state::ledger::ShortWindow;
 pub use self::state::peers::Peer;
-pub(super) use self::state::slot::Slot;
+use self::state::slot::Slot;
 pub use self::state::tombstone_counts::TombstoneCount;
 use super::codec::{Codecs, KeyCodec};
 use super::pair;

@@ -8,9 +8,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use self::erased::{Erased, Guarded, typed};
+use self::erased::{Erased, Form, Guarded, typed};
 pub use self::undecodable::Undecodable;
-use super::gossip::Slot;
 use super::panic_guard::{Label, Panicked};
 use crate::clock::Now;
 
@@ -116,13 +115,12 @@ pub struct Joined {
 
 /// A type-erased mergeable value. Immutable and cheap to clone.
 #[derive(Clone)]
-pub struct Value(Form);
+pub struct Value(Arc<dyn Form>);
 
-#[derive(Clone)]
-enum Form {
-    Decoded(Arc<dyn Erased>),
-    /// A packed key of the gossip store.
-    Encoded(Slot),
+/// A store's record that holds a value as bytes.
+pub(super) trait Encoded: Send + Sync + 'static {
+    /// Returns the value, which is decoded on first use.
+    fn decoded(&self) -> &Value;
 }
 
 /// The error for two values of different types under one key.
@@ -163,8 +161,8 @@ impl Value {
     }
 
     /// Returns a value that is decoded when it is first used.
-    pub(super) const fn encoded(value: Slot) -> Self {
-        Self(Form::Encoded(value))
+    pub(super) fn encoded(record: Arc<impl Encoded>) -> Self {
+        Self(record)
     }
 
     /// Stands for bytes that a faulty codec rejects after it has accepted them. Every operation on it fails.
@@ -172,16 +170,13 @@ impl Value {
         Guarded::<NoContent>::missing().erase()
     }
 
-    const fn is_encoded(&self) -> bool {
-        matches!(self.0, Form::Encoded(_))
+    fn is_encoded(&self) -> bool {
+        self.0.is_encoded()
     }
 
     #[inline]
     fn erased(&self) -> &dyn Erased {
-        match &self.0 {
-            Form::Decoded(value) => &**value,
-            Form::Encoded(value) => value.decoded().erased(),
-        }
+        self.0.erased()
     }
 
     /// Returns the entries that this node cannot decode. Takes constant time unless the value derives from one that

@@ -4,9 +4,35 @@ use std::any::{Any, TypeId};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use super::{ForgottenRemovals, Form, Mergeable, TypeMismatch, Undecodable, Value, ValueError};
+use super::{Encoded, ForgottenRemovals, Mergeable, TypeMismatch, Undecodable, Value, ValueError};
 use crate::clock::Now;
 use crate::kv::panic_guard::{Label, Panicked, guarded};
+
+/// A decoded or an encoded value. An enum of the two would make every [`Value`] a word larger.
+pub(super) trait Form: Send + Sync {
+    fn is_encoded(&self) -> bool;
+    fn erased(&self) -> &dyn Erased;
+}
+
+impl<T: Mergeable> Form for Guarded<T> {
+    fn is_encoded(&self) -> bool {
+        false
+    }
+
+    fn erased(&self) -> &dyn Erased {
+        self
+    }
+}
+
+impl<E: Encoded> Form for E {
+    fn is_encoded(&self) -> bool {
+        true
+    }
+
+    fn erased(&self) -> &dyn Erased {
+        self.decoded().erased()
+    }
+}
 
 pub(super) trait Erased: Send + Sync {
     fn type_of(&self) -> TypeId;
@@ -61,7 +87,7 @@ impl<T: Mergeable> Guarded<T> {
     }
 
     pub(super) fn erase(self) -> Value {
-        Value(Form::Decoded(Arc::new(self)))
+        Value(Arc::new(self))
     }
 
     /// Calls the type's code and records a panic under the key.

@@ -15,10 +15,10 @@ use super::stored::{Encoding, OwnChange, Stored};
 use crate::kv::codec::{CodecError, Route};
 use crate::kv::pair::ExtendedPair;
 use crate::kv::store::Entry;
-use crate::kv::value::{NoContent, Value};
+use crate::kv::value::{Encoded, NoContent, Value};
 
-/// One version of a key. Slots compare by name. Only [`Slot::smallest`], [`Slot::to_stored`], [`Slot::pair`] and
-/// [`Slot::decoded`] run an application's code, so the other methods may be called under the store's lock.
+/// One version of a key. Slots compare by name. Only [`Slot::smallest`], [`Slot::to_stored`] and [`Slot::pair`]
+/// run an application's code, so the other methods may be called under the store's lock.
 #[derive(Clone)]
 pub(crate) struct Slot(Arc<Record>);
 
@@ -32,6 +32,15 @@ struct Record {
 enum Form {
     Open(Box<Stored>),
     Packed(Packed),
+}
+
+impl Encoded for Record {
+    fn decoded(&self) -> &Value {
+        match &self.form {
+            Form::Open(stored) => &stored.value,
+            Form::Packed(packed) => packed.decoded(&self.name),
+        }
+    }
 }
 
 /// Lends the bytes of a packed value.
@@ -111,16 +120,7 @@ impl Slot {
         match self.form() {
             Form::Open(stored) => stored.value.clone(),
             Form::Packed(packed) if packed.liveness().deleted => Value::new(NoContent),
-            Form::Packed(_) => Value::encoded(self.clone()),
-        }
-    }
-
-    /// Returns the value of a live key, which is decoded on first use.
-    #[inline]
-    pub(crate) fn decoded(&self) -> &Value {
-        match self.form() {
-            Form::Open(stored) => &stored.value,
-            Form::Packed(packed) => packed.decoded(self.name()),
+            Form::Packed(_) => Value::encoded(self.0.clone()),
         }
     }
 
@@ -240,7 +240,7 @@ impl Slot {
                 (!stored.liveness.deleted).then(|| Entry { value: stored.value.clone(), version: stored.version })
             }
             Form::Packed(packed) => (!packed.liveness().deleted)
-                .then(|| Entry { value: Value::encoded(self.clone()), version: packed.version }),
+                .then(|| Entry { value: Value::encoded(self.0.clone()), version: packed.version }),
         }
     }
 }
