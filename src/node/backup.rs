@@ -30,7 +30,7 @@ impl Node {
     /// Returns `true` if the primary store's access rules may hide keys under `prefix` from this node.
     pub(crate) async fn may_hide_keys(&self, prefix: &str) -> Result<bool, StoreError> {
         let primary = match &self.system.mirror {
-            Some(mirror) => mirror.side(mirror.views.borrow().primary),
+            Some(mirror) => mirror.side(mirror.view.load().primary),
             None => self.system.store.clone(),
         };
         if !primary.name().is_remote() {
