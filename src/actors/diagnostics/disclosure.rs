@@ -38,6 +38,7 @@ const PROBLEMS_WITHOUT_VALUES: &[ProblemCode] = &[
     ForeignInstances,
     ForeignKeys,
     ForeignLabel,
+    ForeignNetwork,
     ForeignTransport,
     HandOverLate,
     HeartbeatsLate,
@@ -90,6 +91,7 @@ const PROBLEMS_WITHOUT_VALUES: &[ProblemCode] = &[
 
 /// The notices whose text concerns only members, rings or settings.
 const NOTICES_WITHOUT_VALUES: &[&str] = &[
+    notices::ENCRYPTION_UNFINISHED.code,
     notices::NO_CLUSTER_LABEL.code,
     notices::NO_SEEDS.code,
     notices::OBSERVER.code,
