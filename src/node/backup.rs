@@ -29,10 +29,7 @@ pub(crate) enum BackupFailure {
 impl Node {
     /// Returns `true` if the primary store's access rules may hide keys under `prefix` from this node.
     pub(crate) async fn may_hide_keys(&self, prefix: &str) -> Result<bool, StoreError> {
-        let primary = match &self.system.mirror {
-            Some(mirror) => mirror.side(mirror.views.borrow().primary),
-            None => self.system.store.clone(),
-        };
+        let primary = self.primary_side();
         if !primary.name().is_remote() {
             return Ok(false);
         }
@@ -40,6 +37,23 @@ impl Node {
         let prefix = prefix.to_owned();
         let listing = task::spawn_on(&self.system.handle, async move { primary.list_visible(&prefix).await });
         Ok(listing.await.unwrap_or(Err(closed))?.visibility != Visibility::Complete)
+    }
+
+    /// Fails if the primary store cannot address `key`. A migration treats such a key as absent, although another
+    /// program may have stored it.
+    pub(crate) fn check_deletable(&self, key: &str) -> Result<(), StoreError> {
+        let primary = self.primary_side();
+        match primary.refuses_key(key) {
+            Some(reason) => Err(StoreError::refused(primary.name(), "delete", key, reason)),
+            None => Ok(()),
+        }
+    }
+
+    fn primary_side(&self) -> SharedStore {
+        match &self.system.mirror {
+            Some(mirror) => mirror.side(mirror.views.borrow().primary),
+            None => self.system.store.clone(),
+        }
     }
 }
 
