@@ -2,12 +2,15 @@
 //!
 //! The rules assume that each write has reached a majority of its key's replicas.
 //!
-//! - A joining instance fetches each of its ranges from a majority of the previous replicas.
+//! - A joining instance fetches each of its ranges from a majority of the previous replicas, and from those that
+//!   become replicas with it.
 //! - An instance sends a range to its successor when it stops being a replica. That covers the writes that it accepted
 //!   while the successor was fetching.
 //! - When a replica disappears from the ring, the others send the range to the new replica. The ring does not show
 //!   whether the departed instance has done so itself. The same applies when a dead replica is displaced.
 //! - An instance that may hold keys outside its ranges sends those to their replicas. A leaving instance always does.
+//! - A LEAVING instance sends nothing to another, because each would refuse the data and wait for the other. Its leave
+//!   sends everything to the instances that stay. After a restart, it may hold keys outside its ranges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -53,6 +56,9 @@ pub struct TransferPlan {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
     Active,
+    /// ACTIVE in this instance's zone, which the other zones can replace. A new instance may be there because this one
+    /// has died, and a new node has not seen that death in gossip.
+    Neighbour,
     /// Running, but its data may be incomplete.
     Joining,
     /// Its process may have ended.
@@ -102,7 +108,7 @@ impl TransferPlan {
         };
         // A majority of each key's replicas has its tenant, so a minority of the failure domains can be left out.
         let spare = options.replication_factor.saturating_sub(self.majority());
-        let mut standings = [Standing::Active, Standing::Joining, Standing::Leaving].into_iter();
+        let mut standings = [Standing::Active, Standing::Neighbour, Standing::Joining, Standing::Leaving].into_iter();
         let worst = standings.find(|standing| domains_below(*standing) <= spare).unwrap_or(Standing::Unhealthy);
         owners().filter(|one| self.standing(one) <= worst).cloned().collect()
     }
@@ -133,14 +139,15 @@ impl TransferPlan {
         let mut transfers = BTreeMap::new();
         for segment in segments {
             let peers = match (self.fetches, self.is_among(&self.after, &segment.after)) {
-                (true, true) => self.previous_majority(&segment),
+                (true, true) => self.holders(&segment),
                 (false, true) => self.replacements(&before, &after, segment.range.start),
                 (false, false) if !is_settled || self.is_among(&self.before, &segment.before) => {
                     self.successors(own, &segment)
                 }
                 (_, false) => continue,
             };
-            for peer in peers {
+            let is_leaving = |one: &RingInstance| one.state == InstanceState::Leaving;
+            for peer in peers.into_iter().filter(|peer| !(is_leaving(own) && is_leaving(peer))) {
                 let transfer = transfers.entry(&peer.id).or_insert_with(|| {
                     let (from, to) = if self.fetches { (peer, own) } else { (own, peer) };
                     Transfer { from: from.clone(), to: to.clone(), ranges: Vec::new() }
@@ -153,12 +160,20 @@ impl TransferPlan {
         transfers.into_values().collect()
     }
 
-    /// Returns the majority of a segment's previous replicas that is most likely to respond.
-    fn previous_majority(&self, segment: &Segment) -> Vec<&RingInstance> {
-        let mut replicas = instances(&self.before, &segment.before);
-        replicas.sort_by_key(|one| self.standing(one));
-        replicas.truncate(self.majority());
-        replicas
+    /// Returns the majority of a segment's previous replicas that is most likely to respond, and the ACTIVE instances
+    /// that become replicas through this join.
+    ///
+    /// A zone's first instance shrinks the shards in the other zones. If the zone has only just been emptied, the
+    /// members that they return to may not have sent their data to the previous replicas yet.
+    fn holders(&self, segment: &Segment) -> Vec<&RingInstance> {
+        let mut holders = instances(&self.before, &segment.before);
+        let mut promoted = instances(&self.after, &segment.after);
+        promoted.retain(|one| one.id != self.id && holders.iter().all(|previous| previous.id != one.id));
+        promoted.retain(|one| self.standing(one) == Standing::Active);
+        holders.sort_by_key(|one| self.standing(one));
+        holders.truncate(self.majority());
+        holders.extend(promoted);
+        holders
     }
 
     /// Returns a key's new replicas, if this instance remains a replica and another one cannot send the key.
@@ -207,6 +222,13 @@ impl TransferPlan {
         self.seen.options().zone_awareness && !instance.zone.is_empty()
     }
 
+    /// Returns `true` if the instance is in this one's zone, and no key needs two replicas there.
+    fn is_neighbour(&self, instance: &RingInstance) -> bool {
+        self.has_zone(instance)
+            && self.before.zones() >= self.seen.options().replication_factor
+            && self.own().is_some_and(|own| own.zone == instance.zone)
+    }
+
     fn majority(&self) -> usize {
         self.seen.options().replication_factor / 2 + 1
     }
@@ -216,6 +238,7 @@ impl TransferPlan {
             _ if !self.seen.is_healthy(&instance.id, Operation::Reporting) => Standing::Unhealthy,
             InstanceState::Pending | InstanceState::Joining => Standing::Joining,
             InstanceState::Leaving => Standing::Leaving,
+            _ if self.is_neighbour(instance) => Standing::Neighbour,
             _ => Standing::Active,
         }
     }

@@ -173,3 +173,51 @@ fn a_joining_instance_avoids_one_failed_zone_but_not_two() {
     assert_eq!(asks_the_dead_without("zone-0"), [false, false]);
     assert_eq!(asks_the_dead_without("zone-1"), [true, true]);
 }
+
+fn in_three_zones(size: usize) -> Fleet {
+    Fleet::new(1, &RingOptions { zone_awareness: true, ..RingOptions::default() }, size)
+}
+
+#[test]
+fn a_joining_instance_does_not_depend_on_its_own_zone() {
+    let fleet = in_three_zones(0);
+    let entry = Instance { zone: "zone-0".into(), tokens: [7, 1 << 31].into(), ..Instance::default() };
+    let plan = TransferPlan::joining(fleet.ring, "new", &entry);
+    let senders = plan.transfers("a", 0, false).into_iter().map(|transfer| transfer.from);
+    for asked in [senders.collect(), plan.sources()] {
+        let zones: BTreeSet<&str> = asked.iter().map(|one| &*one.zone).collect();
+        assert_eq!(zones, BTreeSet::from(["zone-1", "zone-2"]));
+    }
+}
+
+#[test]
+fn only_an_instance_that_stays_sends_to_a_leaving_one() {
+    let mut fleet = in_three_zones(3);
+    let shard = fleet.ring.shuffle_shard("a", 3);
+    let replica = shard.instances().next().unwrap().clone();
+    let sender = fleet.ring.instances().iter().find(|one| one.zone == replica.zone && one.id != replica.id);
+    let sender = sender.unwrap().id.clone();
+    let mut receivers_after_leave_of = |id: &str| {
+        fleet.set(id, Instance { state: InstanceState::Leaving, ..fleet.entry(id) });
+        let plan = TransferPlan::following(fleet.ring.clone(), fleet.ring.clone(), &sender);
+        Vec::from_iter(plan.transfers("a", 3, false).into_iter().map(|transfer| transfer.to.id))
+    };
+    assert_eq!(receivers_after_leave_of(&replica.id), std::slice::from_ref(&replica.id));
+    assert!(receivers_after_leave_of(&sender).is_empty());
+}
+
+#[test]
+fn the_first_instance_of_an_emptied_zone_fetches_rows_that_have_not_moved_yet() {
+    let mut fleet = in_three_zones(3);
+    fleet.write();
+    // The shards grow in the other zones, but nothing is sent to their new members before the join.
+    let lost = ["n1", "n4", "n7"];
+    fleet.rows.retain(|id, _| !lost.contains(&&**id));
+    fleet.ring = edited(&fleet.ring, |ring| {
+        for id in lost {
+            ring.instances.remove(id);
+        }
+    });
+    fleet.join("zone-0");
+    fleet.check("the replacement of a zone");
+}

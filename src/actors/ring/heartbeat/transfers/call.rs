@@ -92,7 +92,8 @@ impl HandOver {
     /// Returns the instances to ask for the names of their tenants.
     ///
     /// For an instance that sends, this is the instance itself. For one that fetches, these are the other instances of
-    /// the ring. Those that are unhealthy are left out, as long as the others know every tenant that a quorum has stored.
+    /// the ring. Those that are unhealthy, or else those of its own zone, are left out, as long as the others know
+    /// every tenant that a quorum has stored.
     #[must_use]
     pub fn sources(&self) -> Vec<RingInstance> {
         self.plan.sources()
