@@ -8,6 +8,7 @@ mod clients;
 mod episodes;
 mod fleet;
 mod migration;
+mod overlaps;
 
 use annulus_core::test_support::seeds::seeds;
 use ingester::actor::{Adopt, PAGE, Push, Refusal};

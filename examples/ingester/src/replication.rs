@@ -71,7 +71,9 @@ impl Ingesters {
         loop {
             let ranges = vec![KeyRange { start: 0, end: u32::MAX }];
             let read = Read { tenant: tenant.to_owned(), ranges, after: lines.last().cloned() };
-            let replicas = self.ring.tenant_shard_with_lookback(tenant, self.lookback).get_all(Operation::Read)?;
+            let shard = self.ring.tenant_shard_with_lookback(tenant, self.lookback);
+            // `Read` would also count a LEAVING ingester, which refuses hand-overs and so can lack lines.
+            let replicas = shard.get_all(Operation::WriteNoExtend)?;
             let pages = replicas.quorum(|instance| self.actors.ask(instance, read.clone())).await?;
 
             // The merged lines have no gaps up to the length of a page.

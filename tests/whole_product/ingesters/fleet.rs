@@ -1,7 +1,7 @@
 //! Two gateways, the ingesters in three zones, and the operator's basic steps.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -64,6 +64,8 @@ pub(super) struct Deployment {
     pub(super) stores: Stores,
     /// The zone of each ingester that has a place in the ring, by node number.
     zones: BTreeMap<usize, &'static str>,
+    /// The ingesters that stay LEAVING for a long time after their hand-over.
+    pub(super) lingering: BTreeSet<usize>,
     directory: TempDir,
 }
 
@@ -80,6 +82,9 @@ impl Deployment {
             ring.num_tokens = 8;
             ring.min_ready_duration = 3 * SECOND;
             ring.hand_over_timeout = HAND_OVER_TIMEOUT;
+            if self.lingering.contains(&number) {
+                ring.final_sleep = 20 * SECOND;
+            }
         })];
         // Rarer gossip and probes save processor time.
         config.memberlist.gossip_interval = Some(SECOND / 2);
@@ -123,7 +128,8 @@ impl Fleet {
         let zones = (GATEWAYS.len()..added).map(|number| (number, ZONES[number % ZONES.len()])).collect();
         // Every write syncs a file, which costs nothing in memory.
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-        let deployment = Rc::new(RefCell::new(Deployment { stores: Stores::Old, zones, directory }));
+        let deployment = Deployment { stores: Stores::Old, zones, lingering: BTreeSet::new(), directory };
+        let deployment = Rc::new(RefCell::new(deployment));
         let record = Rc::<RefCell<Record>>::default();
         let server = Server::shared(seed);
         let services = Services::default();
