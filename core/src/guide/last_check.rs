@@ -70,7 +70,10 @@ impl LastCheck {
                 );
                 (GateState::Closed, reason)
             }
-            Err(error) => (GateState::Unknown, format!("the stores may differ: {error}")),
+            Err(error) => (
+                GateState::Unknown,
+                format!("the stores may differ: {error}. Repeat the command to compare them again"),
+            ),
         };
         Some(Blocker::of_fleet(LEFTOVERS, state, reason))
     }

@@ -64,8 +64,10 @@ fn variable(text: &str, open: char, close: Option<char>) -> Option<&str> {
 pub(crate) fn refusal(key: &str, text: &str) -> Option<String> {
     let found = placeholder(text)?;
     let way = if found.starts_with("${") { EXPAND_ENV_ADVICE } else { GENERIC_ADVICE };
-    // `@NAME@` only resembles credentials.
-    let is_secret = !found.starts_with('@') && !masking::value(text).contains(found);
+    // `@NAME@` only resembles credentials, unless it follows the start of a password.
+    let before = text.split_once(found).map_or("", |(before, _)| before);
+    let follows_password = before.rsplit_once(':').is_some_and(|(_, rest)| !rest.is_empty() && !rest.starts_with("//"));
+    let is_secret = (follows_password || !found.starts_with('@')) && !masking::value(text).contains(found);
     let found =
         if is_secret { "a placeholder in its credentials".to_owned() } else { format!("`{}`", truncate(found)) };
     Some(format!("contains {found}: {way} {}", variable_for(key)))
@@ -218,6 +220,13 @@ fn truncate(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refusal_quotes_no_part_of_a_password() {
+        let quotes = |text| refusal("kv.consul.host", text).is_some_and(|message| message.contains("@NAME@"));
+        assert!(!quotes("http://user:pass@NAME@consul"));
+        assert!(quotes("http://@NAME@:8500") && quotes("consul:@NAME@"));
+    }
 
     #[test]
     fn unexpanded_shell_kubernetes_and_template_placeholders_are_detected() {

@@ -125,7 +125,8 @@ pub(super) static REJECTIONS: &[Rejection] = &[
         metric: "annulus_packets_refused_total",
         reasons: &["announcement_from_stranger", "requested_update_unknown"],
         cause: "An [announcement or request](limits.md#announced-updates) came from a node whose join had not arrived yet, or \
-            asked for an update that was removed or has expired. A few are normal.",
+            asked for an update that was removed or has expired. Both occur in a healthy fleet, and repair \
+            delivers the update.",
     },
     Rejection {
         metric: "annulus_packets_refused_total",

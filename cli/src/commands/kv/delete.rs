@@ -8,7 +8,7 @@ use annulus::http::types::Deleted;
 use annulus_core::kv::pair::check_key;
 use annulus_core::plural::count;
 use anyhow::{Result, ensure};
-use futures_util::{StreamExt as _, stream};
+use futures_util::future::join_all;
 use reqwest::{Method, StatusCode};
 use serde::Serialize;
 
@@ -100,28 +100,43 @@ impl DeleteArgs {
 
     /// Returns the keys that cannot be deleted, with the causes. Stops at an error that would fail other keys too.
     async fn delete_all(&self, client: &Client, keys: &[String]) -> Result<BTreeMap<String, String>> {
-        // With `--disks`, status 503 means that the node has waited for the disks in vain.
-        let retries = if self.disks.parameter().is_some() { 0 } else { RETRIES };
-        let requests = stream::iter(keys).map(|key| with_backoff(retries, move || self.delete(client, key)));
-        let mut responses = requests.buffered(CONCURRENT_DELETES).zip(stream::iter(keys));
-
         let mut progress = Progress::new("deleting", Some(keys.len()));
         let mut failed = BTreeMap::new();
-        while let Some((response, key)) = responses.next().await {
-            match response {
-                Ok(_) => {}
-                Err(error) if concerns_only(key, &error) => _ = failed.insert(key.clone(), format!("{error:#}")),
-                Err(error) => {
-                    let done = progress.done() - failed.len();
-                    let total = count(keys.len(), "key");
-                    return Err(explain_unknown_recursion(error).context(format!(
-                        "the delete stopped at {key:?}, with {done} of {total} complete, and can be repeated"
-                    )));
+        for batch in keys.chunks(CONCURRENT_DELETES) {
+            let responses = join_all(batch.iter().map(|key| self.delete(client, key))).await;
+            for (key, response) in batch.iter().zip(responses) {
+                match self.repeat_if_rejected(client, key, response).await {
+                    Ok(_) => {}
+                    Err(error) if concerns_only(key, &error) => _ = failed.insert(key.clone(), format!("{error:#}")),
+                    Err(error) => {
+                        let done = progress.done() - failed.len();
+                        let total = count(keys.len(), "key");
+                        return Err(explain_unknown_recursion(error).context(format!(
+                            "the delete stopped at {key:?}, with {done} of {total} complete, and can be repeated"
+                        )));
+                    }
                 }
+                progress.advance(1);
             }
-            progress.advance(1);
         }
         Ok(failed)
+    }
+
+    /// Repeats a delete that an overloaded store has rejected. Call this for one key at a time: during a migration, a
+    /// delete needs several requests in a row, and concurrent retries could each get only their first.
+    async fn repeat_if_rejected(
+        &self,
+        client: &Client,
+        key: &str,
+        response: Result<ApiResponse<Deleted>>,
+    ) -> Result<ApiResponse<Deleted>> {
+        let is_rejected =
+            response.as_ref().is_err_and(|error| NodeError::has_status(error, StatusCode::SERVICE_UNAVAILABLE));
+        // With `--disks`, status 503 means that the node has waited for the disks in vain.
+        if !is_rejected || self.disks.parameter().is_some() {
+            return response;
+        }
+        with_backoff(RETRIES, || self.delete(client, key)).await
     }
 }
 

@@ -98,19 +98,25 @@ mod slow {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn commands_finish_beside_a_consul_that_allows_fifty_requests_a_second() {
-        let Some(consul) = Consul::start_with(&["limits { rpc_rate = 50, rpc_max_burst = 50 }".to_owned()]) else {
-            return;
-        };
         let backup = backup_of(200).await;
-        let configure = |config: &mut Config| {
-            config.kv.store = StoreKind::Consul;
-            config.kv.consul.host = consul.host();
-        };
-        let app = Application::start("a", configure, with_types).await;
+        for store in [StoreKind::Consul, StoreKind::Multi] {
+            let Some(consul) = Consul::start_with(&["limits { rpc_rate = 50, rpc_max_burst = 50 }".to_owned()]) else {
+                return;
+            };
+            let configure = |config: &mut Config| {
+                config.kv.store = store;
+                config.kv.consul.host = consul.host();
+                if store == StoreKind::Multi {
+                    config.kv.multi.primary = StoreKind::Consul;
+                    config.kv.multi.secondary = StoreKind::Memberlist;
+                }
+            };
+            let app = Application::start("a", configure, with_types).await;
 
-        app.import(&backup, "", 0, &["200 keys added"]);
-        assert_eq!(app.export(), backup);
-        app.run("kv delete --recurse map/", 0, &["200 keys deleted"]);
-        app.run("kv export", 0, &["exported 0 keys"]);
+            app.import(&backup, "", 0, &["200 keys added"]);
+            assert_eq!(app.export(), backup);
+            app.run("kv delete --recurse map/", 0, &["200 keys deleted"]);
+            app.run("kv export", 0, &["exported 0 keys"]);
+        }
     }
 }
