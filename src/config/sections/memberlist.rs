@@ -271,9 +271,8 @@ section! {
         /// changes, which are counted, but still gets each key's latest value.
         #[at_least(1)]
         pub watch_prefix_buffer_size: u32 = 128,
-        /// Use the compact encoding with peers that support it: heartbeats omit tokens, updates are announced and sent
-        /// on request, and push/pull compares states instead of sending them whole. Other peers, such as Mimir, get the
-        /// full encoding.
+        /// Use the compact encoding with peers that support it: heartbeats omit tokens, updates are sent on request,
+        /// and push/pull compares states. Other peers, such as Mimir, get the full encoding.
         pub compact_gossip: bool = true,
         /// Send Annulus-only values (JSON, counters, application types) to all members, not only to those that announce
         /// support. Needed while the cluster has nodes of version 0.1.0-alpha.1.
