@@ -102,6 +102,11 @@ mod slow {
     }
 
     #[test]
+    fn replacements_that_join_before_a_crash_is_noticed_get_their_lines() {
+        run_with_migration(56);
+    }
+
+    #[test]
     fn migrating_fleets_keep_every_acknowledged_line() {
         let mut failures = Vec::new();
         for seed in seeds(0..repetitions(4, 200)) {

@@ -6,8 +6,9 @@
 //!   become replicas with it.
 //! - An instance sends a range to its successor when it stops being a replica. That covers the writes that it accepted
 //!   while the successor was fetching.
-//! - When a replica disappears from the ring, the others send the range to the new replica. The ring does not show
-//!   whether the departed instance has done so itself. The same applies when a dead replica is displaced.
+//! - When a replica disappears from the ring or is displaced, the others send the range to the new replica. The ring
+//!   does not show whether that instance has done so itself, or has just crashed. Nor need the new replica have fetched
+//!   the range, because another instance's join can move it.
 //! - An instance that may hold keys outside its ranges sends those to their replicas. A leaving instance always does.
 //! - A LEAVING instance sends nothing to another, because each would refuse the data and wait for the other. Its leave
 //!   sends everything to the instances that stay. After a restart, it may hold keys outside its ranges.
@@ -176,16 +177,13 @@ impl TransferPlan {
         holders
     }
 
-    /// Returns a key's new replicas, if this instance remains a replica and another one cannot send the key.
+    /// Returns a key's new replicas, if this instance remains a replica and another one does not.
     fn replacements(&self, before: &Shard, after: &Shard, key: u32) -> Vec<&RingInstance> {
         let replicas = |shard: &Shard| shard.topology().replicas(key, Operation::WriteNoExtend);
         let previous = instances(&self.before, &replicas(before));
         let was_replica = |id: &Arc<str>| previous.iter().any(|one| one.id == *id);
         let mut current = instances(&self.after, &replicas(after));
-        let is_lost = |one: &&RingInstance| {
-            let is_displaced = current.iter().all(|replica| replica.id != one.id);
-            self.after.instance(&one.id).is_none() || (is_displaced && self.standing(one) == Standing::Unhealthy)
-        };
+        let is_lost = |one: &&RingInstance| current.iter().all(|replica| replica.id != one.id);
         if !was_replica(&self.id) || !previous.iter().any(is_lost) {
             return Vec::new();
         }
