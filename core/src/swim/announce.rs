@@ -26,8 +26,7 @@ use crate::wire::compact::{ANNOUNCEMENT_LEN, Announcement, Compact, CompactMessa
 use crate::wire::encode_message;
 use crate::wire::message::{Message, NodeName};
 
-/// The length up to which an update is always sent whole. Its announcements, the request and the response would save
-/// too few bytes to pay for the round trip.
+/// Maximum length of an update that is always sent whole. Announcing it would add a round trip and save little traffic.
 pub(super) const MAX_UNANNOUNCED: usize = 128;
 
 /// Maximum overhead of a message with announcements in its packet, excluding the sender's name.
@@ -55,7 +54,8 @@ impl Shared {
                 Some(_) if target.socket_addr().is_some_and(|to| transmission.streamed_to.contains(&to)) => {}
                 Some(id) => announcements.push(Announcement { id, size: transmission.update_len() }),
                 None if transmission.cost == transmission.message.len() => parts.push(transmission.message.clone()),
-                // The packet has no room for it. Such a target is not a live member, so it gets the update by repair.
+                // The packet has room only for an announcement, because all live members accept those. This target is
+                // dead or has just appeared, and gets the update by repair.
                 None => {}
             }
         }

@@ -97,8 +97,8 @@ const BATCH_DELAY: Duration = Duration::from_millis(2);
 impl EarlyRounds {
     /// Requests an early round. At most four run per gossip interval.
     ///
-    /// If the update `is_announced` to all members, the round is wide. That costs few bytes, and makes up for the time
-    /// that requests take, especially with packet loss.
+    /// `is_announced` means that every recipient gets an announcement instead of the update. The round then goes to more
+    /// members. Announcements are small, and the extra targets offset the delay of requests.
     pub(super) fn request(&mut self, now: Instant, is_announced: bool, shared: &mut Shared) {
         self.is_wide |= is_announced && !shared.packets_use_connections;
         let interval = shared.config.gossip_interval;

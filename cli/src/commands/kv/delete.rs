@@ -132,7 +132,7 @@ impl DeleteArgs {
     ) -> Result<ApiResponse<Deleted>> {
         let is_rejected =
             response.as_ref().is_err_and(|error| NodeError::has_status(error, StatusCode::SERVICE_UNAVAILABLE));
-        // With `--disks`, status 503 means that the node has waited for the disks in vain.
+        // With `--disks`, status 503 means that the wait for the disks has already timed out.
         if !is_rejected || self.disks.parameter().is_some() {
             return response;
         }
