@@ -46,17 +46,21 @@ impl Running {
             self.mains.pop();
             raise_panic(result);
         }
-        self.kill().await;
+        self.end(true).await;
         unfinished
     }
 
     pub(super) async fn kill(self) {
-        let was_paused = self.is_paused();
+        // Before it stops, a paused node would process all its queued input, and a leaving node would finish its leave.
+        let can_stop = !self.is_paused() && !self.node.is_leaving();
+        self.end(can_stop).await;
+    }
+
+    /// Kills all tasks. With `stops_node`, the node first stops its actors and closes its files.
+    async fn end(self, stops_node: bool) {
         self.host.set_state(RunState::Killed);
         self.service.kill().await;
-        // Skip the orderly stop for a paused node. It would have to run again, and would first process all its queued
-        // input.
-        if !was_paused {
+        if stops_node {
             self.node.stop().await;
             self.node.closed().await;
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use annulus::kv::{Counter, LwwMap};
 use annulus::testing::{BEGIN, Cluster, Connection, Host, RING};
-use annulus::{Node, Operation, Severity};
+use annulus::{Config, Node, Operation, Severity};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -262,6 +262,23 @@ fn a_node_joins_after_the_first_three_have_left_together() {
     let added = cluster.add();
     cluster.complete();
     assert_eq!(healthy(cluster.node(added)), 2);
+}
+
+#[test]
+fn a_kill_interrupts_a_leave() {
+    let slow_leave = |_, config: &mut Config| config.rings[0].final_sleep = 30 * SECOND;
+    let mut cluster = Cluster::builder(3).configure(slow_leave).start();
+    cluster.begin_leave(2);
+    cluster.until("the node is leaving", || cluster.node(2).is_leaving());
+    cluster.advance(SECOND);
+
+    cluster.kill(2);
+    cluster.advance(40 * SECOND);
+    assert_eq!(
+        cluster.node(0).ring(RING).unwrap().snapshot().instances().len(),
+        3,
+        "a crash leaves the instance behind"
+    );
 }
 
 #[test]
