@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `placement` | which instance should run a shard |
 //! | `balance` | which shards run elsewhere, because of their load |
-//! | `roster` | which participants are live, whether they agree, and whether this node is in a minority |
+//! | `participants` | which participants are live, whether they agree, and whether this node is in a minority |
 //! | `leases` | which session may run a shard, with which epoch, and in which store |
 //! | `machine` | when to start, stop and cancel a shard, and what to publish |
 //! | `shedder` | which asks an overloaded shard refuses |
@@ -24,8 +24,8 @@ mod lease_status;
 mod lease_stores;
 mod leases;
 mod machine;
+mod participants;
 mod placement;
-mod roster;
 mod rules;
 mod shedder;
 mod status;
@@ -39,8 +39,8 @@ pub use self::leases::{Lane, LeaseOrder, Operation, Record, Request, Response, S
 pub use self::machine::{Admission, Backlog, Endpoint, Sample, StuckPolicy};
 pub use self::machine::{Config, Input, Origin, Output, ShardMachine, ShardingEvent, StopReason, Summary};
 pub use self::machine::{Failure, LOSS_REPORTED_FOR, Search, SearchStep, SharedLoss, Source, State};
+pub use self::participants::{Pulse, RingView};
 pub use self::placement::{MAX_SHARDS, place, shard_of_key};
-pub use self::roster::{Pulse, RingView};
 pub use self::shedder::Shedder;
 pub use self::status::{BalancingStatus, InstanceShards, ShardState, ShardStatus, ShardingCounters, ShardingStatus};
 pub use self::table::{Peer, ShardTable};

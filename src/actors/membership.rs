@@ -67,7 +67,7 @@ pub(crate) struct Membership {
     leave_check: Option<oneshot::Sender<Result<(), UnconfirmedLeave>>>,
     /// Number of packets that the transport accepted, plus streams opened that expect no reply. A broadcast of local
     /// updates counts as sent if it increases this number.
-    handed_over: u64,
+    accepted_sends: u64,
     /// The last error from sending a packet.
     last_send_error: Option<String>,
     /// Problems about members that answer probes only by a fallback: over TCP, or through other members.
@@ -116,7 +116,7 @@ impl Membership {
             checks: PendingReplies::default(),
             leaving: Vec::new(),
             leave_check: None,
-            handed_over: 0,
+            accepted_sends: 0,
             last_send_error: None,
             detours: ProbeFallbackReports::default(),
             addresses: AddressReports::default(),
@@ -155,7 +155,7 @@ impl Membership {
             match output {
                 // A packet that the socket cannot accept now is dropped and counted, like any other packet loss.
                 Output::SendPacket { to, bytes } => match self.shared.network.try_send_packet(to, &bytes) {
-                    Ok(()) => self.handed_over += 1,
+                    Ok(()) => self.accepted_sends += 1,
                     Err(error) => {
                         tracing::debug!(%to, %error, "packet not sent");
                         self.last_send_error = Some(format!("{to}: {error}"));
@@ -189,7 +189,7 @@ impl Membership {
         match output {
             Output::OpenStream { exchange, to, bytes, expect_reply, timeout } => {
                 // Count only one-way streams. The others are probes and push/pulls, whose outcome is not known yet.
-                self.handed_over += u64::from(!expect_reply);
+                self.accepted_sends += u64::from(!expect_reply);
                 let request = self.shared.streams.send(OpenStream { to, bytes, expect_reply, timeout });
                 ctx.spawn(request.into_actor(self).map(move |answer, this, ctx| {
                     let result = answer.unwrap_or_else(|error| Err(ContactError::from(error.to_string())));

@@ -234,7 +234,7 @@ message!(TransferRequest => Option<Envelope<Response>>);
 pub(crate) enum TransferOrder {
     /// Start catching up, because the first join attempt has ended.
     Begin,
-    /// Stop taking changes of values, and hand over the keys.
+    /// Stop taking changes of values, and offload the keys to a member that stays.
     Leave,
     /// Record that a backup was imported.
     #[cfg(feature = "http")]

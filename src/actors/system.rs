@@ -11,12 +11,12 @@ pub(crate) mod error;
 mod etcd_check;
 pub(crate) mod file_locks;
 mod gossip_stack;
-mod hand_over;
 mod held_values;
 pub(super) mod host_name_check;
 #[cfg(feature = "messages")]
 mod instance_actors;
 mod migration_setup;
+mod offload;
 pub(crate) mod partition_rings;
 mod placement_check;
 pub(crate) mod rings;

@@ -13,7 +13,7 @@ use crate::task;
 impl Node {
     /// Shuts the node down gracefully.
     ///
-    /// The node hands over its [shards](crate::sharding), leaves every ring, flushes pending mirror writes to the
+    /// The node hands off its [shards](crate::sharding), leaves every ring, flushes pending mirror writes to the
     /// secondary store, and sends a leave message to the gossip cluster. Each step has a timeout, and the report lists
     /// the steps that did not finish. Calling this again waits for the shutdown and returns the same report.
     pub async fn leave(&self) -> LeaveReport {

@@ -101,7 +101,7 @@ impl OwnedShard {
     /// Returns [`StateError`] if the value cannot be encoded in 256 MiB, or the table has no message port. The next
     /// owner then gets [`StateError::Lost`].
     pub fn hand_over(&self, state: &impl Serialize) -> Result<(), StateError> {
-        self.0.run.hand_over(state).inspect_err(|error| self.router().table.report_loss(self.id(), error))
+        self.0.run.store_for_next_run(state).inspect_err(|error| self.router().table.report_loss(self.id(), error))
     }
 
     /// Returns the value that the previous owner [handed over](OwnedShard::hand_over). Call it as the shard loads. If

@@ -1,4 +1,4 @@
-//! Checks that a disk keeps its place in the roster, and remembers that it was handed over.
+//! Checks that a disk keeps its place in the roster, and remembers that it was passed on.
 //!
 //! Each folder in `tests/releases/COMMIT/rosters` holds the disks of one fleet, by the number of their node.
 
@@ -53,7 +53,7 @@ fn released_disks_count_in_their_roster_under_any_name() {
 }
 
 /// Records two nodes that have forgotten both the delete of `map/b` and the disk of node 2, which left before it.
-fn record_handed_over(fixture: &Path) {
+fn record_passed_on(fixture: &Path) {
     let mut fleet = Fleet::for_recording(3).filled();
     assert!(fleet.cluster.leave(2).is_empty());
     fleet.cluster.run(fleet.cluster.node(0).store().delete("map/b")).unwrap();
@@ -72,9 +72,9 @@ fn record_handed_over(fixture: &Path) {
 }
 
 #[test]
-fn released_disks_that_were_handed_over_revive_nothing() {
+fn released_disks_that_were_passed_on_revive_nothing() {
     if let Some(fixture) = recording("rosters/handed-over") {
-        record_handed_over(&fixture);
+        record_passed_on(&fixture);
     }
     for fixture in released("rosters/handed-over") {
         let mut fleet = Fleet::after(&fixture, 3);

@@ -38,7 +38,7 @@ fn handoff_works_when_the_ring_is_in_a_central_store() {
 }
 
 #[test]
-fn leaving_hands_over_the_shards_and_a_crash_moves_them() {
+fn leaving_hands_off_the_shards_and_a_crash_moves_them() {
     let mut cluster = Cluster::new(4);
     let service = started(&cluster, &[0, 1, 2, 3]);
     assert_eq!(cluster.leave(3), Vec::<String>::new());

@@ -61,7 +61,7 @@ fn is_among(problem: &Problem, codes: &[ProblemCode]) -> bool {
 }
 
 /// Builds the list of nodes from the response of an older node.
-fn derive_roster(fleet: &Fleet, rings: &[RingVerdict]) -> Vec<ListedNode> {
+fn derive_node_list(fleet: &Fleet, rings: &[RingVerdict]) -> Vec<ListedNode> {
     let members = fleet.nodes.iter().map(|node| SeenMember {
         name: &node.name,
         id: node.summary.as_ref().map(|summary| summary.node.as_str()),
@@ -105,11 +105,11 @@ fn text(response: &ApiResponse<WithVerdict<WithRoster<Fleet>>>, view: &View) -> 
     columns.extend(has_disks.then_some("DISK"));
     let mut table = Table::new(&columns);
     let ring_verdicts = verdict.map(|verdict| verdict.rings.as_slice()).unwrap_or_default();
-    let roster = response.body.roster.clone().unwrap_or_else(|| derive_roster(fleet, ring_verdicts));
-    let listed: usize = roster.iter().map(|node| node.dead_in.len()).sum();
+    let nodes = response.body.roster.clone().unwrap_or_else(|| derive_node_list(fleet, ring_verdicts));
+    let listed: usize = nodes.iter().map(|node| node.dead_in.len()).sum();
     let unlisted =
         ring_verdicts.iter().map(|ring| ring.dead_instances).fold(0, usize::saturating_add).saturating_sub(listed);
-    for node in &roster {
+    for node in &nodes {
         let note = match &node.member {
             _ if node.is_dead_only_in_rings() => " (dead in ring)",
             Some(name) if response.lists_observer(name) => " (observer)",
@@ -153,7 +153,7 @@ fn text(response: &ApiResponse<WithVerdict<WithRoster<Fleet>>>, view: &View) -> 
             "\nDead instances not listed: {unlisted}. `annulus ring --where healthy=no` shows all.\n"
         ));
     }
-    if roster.iter().any(|node| node.state == NodeState::Alive && node.member.is_some()) {
+    if nodes.iter().any(|node| node.state == NodeState::Alive && node.member.is_some()) {
         text.push_str(
             "\nNodes shown as alive were not queried: they announce no API (set http.listen, or call \
              Node::announce_api).\n",

@@ -318,7 +318,7 @@ impl Coordinator {
 
     /// Like [`Self::observe`], and returns the fleet without acknowledgements. The caller fills them in and passes the
     /// fleet to [`Self::compare_nodes`].
-    pub fn roster(&mut self, members: &Arc<[Arc<Member>]>, now: Instant) -> Fleet {
+    pub fn observe_fleet(&mut self, members: &Arc<[Arc<Member>]>, now: Instant) -> Fleet {
         self.observe(members, now);
         self.fleet_of(members)
     }

@@ -1,5 +1,6 @@
 //! Key lookups: immutable snapshots, token ownership, replication and shuffle sharding.
 
+pub(super) mod instance_table;
 pub mod operation;
 pub mod options;
 pub mod placement;
@@ -7,7 +8,6 @@ pub mod ranges;
 pub mod reference;
 pub mod replication;
 pub(super) mod ring_instance;
-pub(super) mod roster;
 pub(super) mod shuffle;
 pub mod snapshot;
 pub(super) mod topology;

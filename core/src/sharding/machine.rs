@@ -64,8 +64,8 @@ use self::stores::Stores;
 use super::balance::{Fleet, Instance};
 use super::claim::{Claim, Session, View};
 use super::leases::Leases;
+use super::participants::{Agreement, Participants};
 use super::placement::{hash_name, mix};
-use super::roster::{Agreement, Roster};
 use super::rules::{Rule, Rules};
 use super::status::ShardingCounters;
 use super::table::{Peer, ShardTable};
@@ -158,7 +158,7 @@ pub struct ShardMachine {
     config: Config,
     rules: Rules,
     stage: Stage,
-    roster: Roster,
+    participants: Participants,
     leases: Option<Leases>,
     publisher: Publisher,
     standby: Standby,
@@ -217,7 +217,7 @@ impl ShardMachine {
         Self {
             rules: Rules::default(),
             stage: Stage::Waiting,
-            roster: Roster::default(),
+            participants: Participants::default(),
             leases: config.lease.map(leases),
             publisher: Publisher::default(),
             standby: Standby::default(),
@@ -274,9 +274,9 @@ impl ShardMachine {
     /// Records an input. It takes effect at the next [`ShardMachine::step`].
     pub fn handle(&mut self, now: Duration, input: Input) {
         match input {
-            Input::Ring(ring) => self.roster.set_ring(ring),
+            Input::Ring(ring) => self.participants.set_ring(ring),
             Input::Board(board) => {
-                self.roster.set_board(now, board);
+                self.participants.set_board(now, board);
                 self.board_loaded = true;
                 self.board_available = true;
             }
@@ -331,7 +331,7 @@ impl ShardMachine {
     /// Decides which peers are live, and whether this node accepts shards.
     fn assess_participants(&mut self, now: Duration) {
         let own = self.config.weight.map(|_| &*self.config.own.id);
-        self.roster.evaluate(now, own, self.config.handoff_timeout, |claim| self.config.is_compatible(claim));
+        self.participants.evaluate(now, own, self.config.handoff_timeout, |claim| self.config.is_compatible(claim));
         self.update_stage(now);
         self.update_stores(now);
         self.update_minority();
@@ -425,7 +425,7 @@ impl ShardMachine {
     }
 
     const fn is_departing(&self) -> bool {
-        self.draining || self.roster.ring.read_only || self.leaving_since.is_some()
+        self.draining || self.participants.ring.read_only || self.leaving_since.is_some()
     }
 
     fn must_shed_shards(&self) -> bool {
@@ -438,7 +438,7 @@ impl ShardMachine {
 
     /// Returns `false` while this node must not start any shard.
     fn may_start_shards(&self) -> bool {
-        let lacks_quorum = self.config.stop_in_minority && self.leases.is_none() && !self.roster.has_quorum();
+        let lacks_quorum = self.config.stop_in_minority && self.leases.is_none() && !self.participants.has_quorum();
         self.stores.witnesses.is_empty() && !self.awaits_probes() && !self.is_lease_ending() && !lacks_quorum
     }
 
@@ -458,12 +458,12 @@ impl ShardMachine {
     }
 
     fn restart_deadlines(&mut self) {
-        self.roster.restart_deadlines();
+        self.participants.restart_deadlines();
         self.slots.iter_mut().for_each(|slot| slot.waiting_since = None);
     }
 
     fn update_stage(&mut self, now: Duration) {
-        let incompatible = || self.roster.members.values().filter(|member| member.present && !member.live);
+        let incompatible = || self.participants.members.values().filter(|member| member.present && !member.live);
         // Of two incompatible nodes that start together, the one with the smaller id proceeds.
         let must_yield = self.counters.started == 0
             && incompatible().any(|member| member.claim.view.is_some() || member.peer.id < self.config.own.id);
@@ -481,11 +481,11 @@ impl ShardMachine {
         });
         let is_eligible = self.config.weight.is_some()
             && self.board_loaded
-            && self.roster.ring.joined
-            && !self.roster.ring.awaits_name;
+            && self.participants.ring.joined
+            && !self.participants.ring.awaits_name;
         let settle_time = if self.rules.has(Rule::Settle) { SETTLE_TIME } else { Duration::ZERO };
         let may_be_found =
-            self.leases.is_none() && self.roster.ring.alone && now + SETTLE_TIME <= self.began + LONE_SETTLE_TIME;
+            self.leases.is_none() && self.participants.ring.alone && now + SETTLE_TIME <= self.began + LONE_SETTLE_TIME;
         self.stage = match self.stage {
             Stage::Waiting if is_eligible && self.conflict.is_none() && self.leaving_since.is_none() => {
                 Stage::Settling(None)
@@ -499,7 +499,7 @@ impl ShardMachine {
     }
 
     fn update_minority(&mut self) {
-        let minority = self.roster.minority(self.now).filter(|_| self.takes_part());
+        let minority = self.participants.minority(self.now).filter(|_| self.takes_part());
         if minority.is_some() != std::mem::replace(&mut self.minority, minority.is_some()) {
             let began = |(live, stable)| ShardingEvent::Minority { live, stable };
             self.outputs.push_back(Output::Event(minority.map_or(ShardingEvent::MinorityEnded, began)));
@@ -514,13 +514,13 @@ impl ShardMachine {
             weight: u32,
         }
 
-        let others = self.roster.live().map(|member| Participant {
+        let others = self.participants.live().map(|member| Participant {
             peer: &member.peer,
             incarnation: member.claim.incarnation,
             weight: member.claim.weight,
         });
         let mut live: Vec<_> = others.collect();
-        if self.takes_part() && !self.session().is_some_and(|session| self.roster.revoked.contains(&session.id)) {
+        if self.takes_part() && !self.session().is_some_and(|session| self.participants.revoked.contains(&session.id)) {
             let at = live.partition_point(|one| one.peer.id < self.config.own.id);
             let own =
                 Participant { peer: &self.config.own, incarnation: self.config.incarnation, weight: self.weight() };
@@ -533,7 +533,7 @@ impl ShardMachine {
         let is_changed = self.view.is_none_or(|view| view.digest != digest);
         let is_new_term = is_changed && self.rules.has(Rule::Terms);
         let own_term = self.view.map_or(0, |view| view.term).saturating_add(is_new_term.into());
-        let same = self.roster.live().filter_map(|member| member.claim.view).filter(|view| view.digest == digest);
+        let same = self.participants.live().filter_map(|member| member.claim.view).filter(|view| view.digest == digest);
         self.view = Some(View { term: same.map(|view| view.term).fold(own_term, u64::max), digest });
         if !is_changed {
             return;
@@ -545,7 +545,7 @@ impl ShardMachine {
         // Any change may have left a session behind. The first participant looks for those, unless it may crash again.
         let own = (self.is_recovering(), &self.config.own.id);
         let is_first =
-            self.takes_part() && self.roster.live().all(|one| own < (one.claim.notes.recovering, &one.peer.id));
+            self.takes_part() && self.participants.live().all(|one| own < (one.claim.notes.recovering, &one.peer.id));
         let Some(leases) = &mut self.leases else { return };
         if is_first {
             leases.sweep_by(now + leases.poll_interval());
@@ -557,7 +557,7 @@ impl ShardMachine {
 
     fn update_agreement(&mut self, now: Duration) {
         self.agreement = Agreement::Pending;
-        self.pairwise = self.leases.is_some() && self.roster.live().all(|member| member.claim.notes.current);
+        self.pairwise = self.leases.is_some() && self.participants.live().all(|member| member.claim.notes.current);
         if !self.board_available || self.publisher.error.is_some() {
             // This node cannot read or publish claims, so it cannot see whether peers agree. Restart the peers'
             // deadlines for agreeing on the view.
@@ -569,12 +569,12 @@ impl ShardMachine {
             true => claim.view.is_some() || claim.weight == 0,
             false => claim.view == Some(view),
         };
-        let agreement = self.roster.agreement(now, agrees, self.config.agreement_timeout());
+        let agreement = self.participants.agreement(now, agrees, self.config.agreement_timeout());
         if self.echo().is_some_and(agrees) {
             self.agreement = agreement;
         }
         if self.agreement == Agreement::Full && !self.minority {
-            self.roster.mark_stable();
+            self.participants.mark_stable();
         }
     }
 

@@ -48,7 +48,7 @@ async fn main() -> anyhow::Result<()> {
     actix::spawn(server);
     node.announce_api(format!("http://{address}/annulus")).await?;
 
-    // On SIGTERM or Ctrl-C, hand over the shards and leave the ring. Only then stop the server.
+    // On SIGTERM or Ctrl-C, hand off the shards and leave the ring. Only then stop the server.
     let mut sigterm = signal(SignalKind::terminate())?;
     let stop = async {
         tokio::select! {

@@ -127,7 +127,7 @@ impl CatchUp {
     }
 
     /// Waits until no scope delays the leave.
-    pub(crate) async fn handed_over(&self) {
+    pub(crate) async fn offloaded(&self) {
         let is_over = |published: &Published| published.scopes.values().all(|status| status.delays_leave.is_none());
         self.until(|published| is_over(published).then_some(())).await;
     }

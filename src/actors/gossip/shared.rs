@@ -71,7 +71,7 @@ pub(crate) struct GossipShared {
     pub(crate) cas: CasCounts,
     /// Whether a local write failed because it could not be sent to any peer.
     pub(super) unsent: AtomicBool,
-    /// Whether the node is handing over its values.
+    /// Whether the node is offloading its values.
     is_leaving: AtomicBool,
 }
 
@@ -132,12 +132,12 @@ impl GossipShared {
         *self.store() = GossipStore::resume(self.config.clone(), self.codecs.clone(), self.contents.clone());
     }
 
-    /// Makes all later changes of the application's values fail. Call this before the hand-over locks the store.
+    /// Makes all later changes of the application's values fail. Call this before the offload locks the store.
     pub(super) fn refuse_changes(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
-    /// Fails if the hand-over would miss a change of `key`. Call this with the store's lock.
+    /// Fails if the offload would miss a change of `key`. Call this with the store's lock.
     pub(super) fn check_takes_changes(&self, key: &str) -> Result<(), StoreError> {
         if self.is_leaving.load(Ordering::Relaxed) && Scope::of_key(&self.codecs, key).is_some() {
             let reason = "this node is shutting down, and has changed nothing. Repeat the request on another node";

@@ -49,7 +49,7 @@ impl Membership {
         ctx: &mut Context<Self>,
     ) -> Result<(), BroadcastError> {
         let now = self.shared.env.now();
-        let before = self.handed_over;
+        let before = self.accepted_sends;
         for update in updates {
             self.swim.handle(now, Input::Broadcast(update));
         }
@@ -57,7 +57,7 @@ impl Membership {
             self.swim.handle(now, Input::GossipWrites(writes));
         }
         self.pump(ctx);
-        if writes == 0 || self.handed_over > before {
+        if writes == 0 || self.accepted_sends > before {
             return Ok(());
         }
         match self.publisher.others() {

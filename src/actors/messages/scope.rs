@@ -24,7 +24,7 @@ thread_local! {
 /// The progress of a shard's stop.
 pub(crate) trait ShardStop: Send + Sync {
     /// Returns `true` if further updates would be missing from the state that the shard has handed over.
-    fn has_handed_over(&self) -> bool;
+    fn has_final_state(&self) -> bool;
 
     /// Returns `true` if the shard stops without a next owner.
     fn is_shutdown(&self) -> bool;
@@ -191,7 +191,7 @@ impl<A: Actor, F: ActorFuture<A> + Unpin> ActorFuture<A> for Scoped<F> {
             return Poll::Pending;
         }
         let result = ready!(Scope::enter(scope, || Pin::new(future).poll(actor, context, cx)));
-        *is_late = scope.as_ref().and_then(|scope| scope.stop.as_ref()).is_some_and(|stop| stop.has_handed_over());
+        *is_late = scope.as_ref().and_then(|scope| scope.stop.as_ref()).is_some_and(|stop| stop.has_final_state());
         if *is_late { Poll::Pending } else { Poll::Ready(result) }
     }
 }

@@ -107,7 +107,7 @@ impl Registry {
         membership.fast_rejoin.store(has_table && self.primary_gossip().is_some(), Ordering::Relaxed);
     }
 
-    /// Hands over the shards of all tables concurrently. Returns a description of each failure and loss.
+    /// Hands off the shards of all tables concurrently. Returns a description of each failure and loss.
     pub(crate) async fn leave(&self) -> Vec<String> {
         self.state.lock().closed = true;
         let tables = self.tables();

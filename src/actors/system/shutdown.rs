@@ -23,7 +23,7 @@ const LEAVE_GOSSIP_INTERVAL: Duration = Duration::from_millis(25);
 impl System {
     /// Runs all shutdown steps and reports those that did not finish.
     pub(super) async fn leave_gracefully(&self) -> LeaveReport {
-        // Hand over the shards first. While the instance is still in its rings, peers wait for it to release its
+        // Hand off the shards first. While the instance is still in its rings, peers wait for it to release its
         // shards.
         let mut unfinished = self.sharding.leave().await;
         unfinished.extend(self.leave_rings().await);
@@ -119,13 +119,13 @@ impl System {
         }
     }
 
-    /// Sends the queued updates and hands over the values, then sends the leave message. Returns a description of
+    /// Sends the queued updates and offloads the values, then sends the leave message. Returns a description of
     /// each failure.
     async fn leave_members(&self, membership: &Addr<Membership>) -> Vec<String> {
         let limit = self.config.memberlist.leave_timeout;
         let updates = tokio::time::timeout(limit, self.updates_sent(membership));
         let held = tokio::time::timeout(limit, OptionFuture::from(self.held_values.as_ref().map(|held| held.check())));
-        let (updates, _, mut unfinished) = tokio::join!(updates, held, self.hand_over_values(limit));
+        let (updates, _, mut unfinished) = tokio::join!(updates, held, self.offload_values(limit));
         if updates.is_err() {
             unfinished.push("gossip: updates were still waiting to be sent".to_owned());
         }

@@ -70,8 +70,8 @@ section! {
         /// Delay before the instance joins the ring. It adds to the startup time.
         #[serde(with = "units::duration")]
         pub join_after: Duration = Duration::ZERO,
-        /// Time limit for the application's data hand-over, if it has one, when joining and leaving. Lower values may
-        /// cut a transfer short. Higher values let a stuck one delay startup or shutdown.
+        /// Time limit for the application's data hand-over, at a join, at a leave and in each other call. Lower values
+        /// may cut a transfer short. Higher values let a stuck one delay startup or shutdown.
         #[serde(with = "units::duration")]
         pub hand_over_timeout: Duration = Duration::from_secs(600),
         /// How long this instance must be ACTIVE and own tokens, in its own view, before it is ready. Higher values

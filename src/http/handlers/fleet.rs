@@ -1,6 +1,6 @@
 //! Collects a summary from every node, using the API addresses that members announce.
 
-pub(in crate::http) mod roster;
+pub(in crate::http) mod node_list;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,9 +91,9 @@ pub(crate) async fn fleet(call: Call) -> Result<Response, ApiError> {
             one.summary = one.summary.take().map(|summary| disclosed(summary, disclosure));
         }
     }
-    let (verdict, roster) = call.shared.fleet.evaluate(call.node(), &fleet, disclosure);
+    let (verdict, listed) = call.shared.fleet.evaluate(call.node(), &fleet, disclosure);
     let durability = FleetDurability::clone(&call.shared.fleet.durability.load());
-    let body = WithRoster { fleet: &*fleet, roster: Some(roster), durability };
+    let body = WithRoster { fleet: &*fleet, roster: Some(listed), durability };
     let response = WithVerdict { body, verdict: Some(verdict) };
     let response = WithObservers { body: response, observers: observers(call.node()) };
     let names: Vec<_> = fleet.nodes.iter().map(|one| call.shared.fleet.names_of(call.node(), &one.name)).collect();
@@ -192,12 +192,12 @@ impl FleetCache {
     /// Returns the fleet's verdict, and the list of all its nodes.
     pub(crate) fn evaluate(&self, node: &Node, fleet: &Fleet, disclosure: Disclosure) -> (Verdict, Vec<ListedNode>) {
         let mut verdict = self.verdict(node, fleet, disclosure);
-        let roster = roster::list(node, fleet, &verdict);
-        // Unlike a ring's verdict, the roster also matches members that are not named after their instance.
-        let unreachable = roster.iter().find(|one| one.state == NodeState::Unreachable);
+        let listed = node_list::list(node, fleet, &verdict);
+        // Unlike a ring's verdict, the list also matches members that are not named after their instance.
+        let unreachable = listed.iter().find(|one| one.state == NodeState::Unreachable);
         degrade(&mut verdict, unreachable.map(|one| format!("{} is unreachable, and lookups still return it", one.id)));
-        verdict.notices.extend(roster::unchecked_settings(node, &roster));
-        (verdict, roster)
+        verdict.notices.extend(node_list::unchecked_settings(node, &listed));
+        (verdict, listed)
     }
 
     /// Lists the uses of the old store, unless the cached list is fresh. Concurrent callers share one scan.

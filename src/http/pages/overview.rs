@@ -14,7 +14,7 @@ use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::extended::FleetDurability;
-use crate::http::handlers::fleet::roster::queried;
+use crate::http::handlers::fleet::node_list::queried;
 use crate::http::response::Response;
 use crate::http::types::{Fleet, FleetNode};
 use crate::node::{ActorStatus, Node, Severity, Verdict};
@@ -27,7 +27,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let root = call.root();
     let fleet = call.shared.fleet.query_or_cached(node).await;
     let disclosure = call.disclosure();
-    let (verdict, roster) = call.shared.fleet.evaluate(node, &fleet, disclosure);
+    let (verdict, listed) = call.shared.fleet.evaluate(node, &fleet, disclosure);
     let partitioned = node.partition_rings();
     let troubled = other_nodes_with_problems(node, &fleet);
     let findings = html! {
@@ -50,7 +50,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         @if !partitioned.is_empty() { (partitions::rings(&partitioned, root)) }
         (shards::summary(node, root))
         div.split {
-            (card("nodes", "Nodes", &nodes(node, &fleet, &roster, &call.shared.fleet.durability.load())))
+            (card("nodes", "Nodes", &nodes(node, &fleet, &listed, &call.shared.fleet.durability.load())))
             (card("this-node", "This node", &facts(node, root)))
         }
     };
@@ -112,12 +112,12 @@ fn problems(node: &Node, root: &str, disclosure: Disclosure) -> Markup {
 }
 
 /// Renders the table of nodes. Nodes that need attention come first.
-fn nodes(own: &Node, fleet: &Fleet, roster: &[ListedNode], durability: &FleetDurability) -> Markup {
+fn nodes(own: &Node, fleet: &Fleet, listed: &[ListedNode], durability: &FleetDurability) -> Markup {
     let has_disks = durability.has_disks();
     let mut columns = vec!["Node", "State", "Problems", "Version"];
     columns.extend(has_disks.then_some("Disk"));
     let result = |node: &ListedNode| queried(fleet, node.member.as_ref()?);
-    let mut nodes: Vec<_> = roster.iter().map(|node| (node, result(node))).collect();
+    let mut nodes: Vec<_> = listed.iter().map(|node| (node, result(node))).collect();
     nodes.cold_sort_by_key(|(node, result)| {
         (!node.state.is_faulty(), node.dead_in.is_empty(), !result.is_some_and(has_problems))
     });

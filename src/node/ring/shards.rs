@@ -66,7 +66,7 @@ impl RingHandle {
     ///
     /// An assignment is not a lock. Nodes see a change at different times, so a shard may briefly have two nodes or
     /// none. See the [embedding guide](crate::embedding#ownership-is-not-a-lock).
-    #[deprecated(note = "use `sharding::Sharding`, which hands shards over in order; it maps keys to different shards")]
+    #[deprecated(note = "use `sharding::Sharding`, which hands shards off in order; it maps keys to different shards")]
     pub fn shards(&self, shards: u32) -> impl Stream<Item = ShardChange> + Send + Unpin + use<> {
         let own: Arc<str> = self.shared.own.as_deref().unwrap_or_default().into();
         let owned = move |ring: &Snapshot| -> Vec<u32> {

@@ -22,7 +22,7 @@ fn a_leave_does_not_wait_for_the_broadcasts_of_an_import_even_if_all_nodes_leave
 }
 
 #[test]
-fn every_write_to_a_leaving_node_is_handed_over_or_refused() {
+fn every_write_to_a_leaving_node_is_offloaded_or_refused() {
     let mut fleet = Fleet::new(3);
     fleet.fill();
     fleet.delay(&[2], &[0, 1], SECOND / 50);
@@ -67,7 +67,7 @@ mod slow {
     }
 
     #[test]
-    fn a_volume_that_was_handed_over_revives_nothing_after_hundreds_of_other_disks() {
+    fn a_volume_that_was_passed_on_revives_nothing_after_hundreds_of_other_disks() {
         let mut fleet = long_after_a_leave();
         fleet.start(&[2]);
         fleet.assert_entries(&["kept"]);

@@ -219,7 +219,7 @@ impl Coordinators {
     fn fleet(&mut self, world: &World, n: usize) -> Fleet {
         let members = self.member_list(world, n);
         let Member { coordinator, answers, .. } = &mut self.members[n];
-        let mut fleet = coordinator.roster(&members, world.now().mono);
+        let mut fleet = coordinator.observe_fleet(&members, world.now().mono);
         for (node, (_, ack)) in answers {
             fleet.nodes.entry(name(*node)).and_modify(|known| *known = Some(ack.clone()));
         }

@@ -177,7 +177,7 @@ impl Transfers {
         }
     }
 
-    /// Starts handing over this node's keys. [`ScopeStatus::delays_leave`] shows when that has ended.
+    /// Starts offloading this node's keys. [`ScopeStatus::delays_leave`] shows when that has ended.
     pub fn leave(&mut self, now: Now, store: &GossipStore) {
         self.has_input = true;
         self.leaving = true;

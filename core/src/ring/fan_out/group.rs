@@ -54,7 +54,7 @@ impl Groups {
         Ok(Self { ends, places, replicas })
     }
 
-    /// Iterates over the roster numbers of the instances to call, in call order. Each instance gets one call.
+    /// Iterates over the numbers of the instances to call, in call order. Each instance gets one call.
     pub(super) fn instances(&self) -> impl ExactSizeIterator<Item = u32> {
         self.ends.iter().map(|(number, _)| *number)
     }

@@ -25,8 +25,8 @@ use smallvec::SmallVec;
 use self::budget::Reservation;
 use self::resident::ResidentShards;
 use self::select::{RingView, Selection, Zones};
+use super::instance_table::InstanceTable;
 use super::options::RingOptions;
-use super::roster::Roster;
 use super::topology::Topology;
 use crate::hash::{HashKeys, Map};
 
@@ -169,9 +169,9 @@ impl Validity {
 }
 
 /// Returns the approximate size of a topology of these members, in bytes. An index takes at most as much again.
-fn topology_size(members: &[u32], roster: &Roster) -> usize {
-    let tokens: usize = members.iter().map(|number| roster.at(*number).tokens.len()).sum();
-    tokens * BYTES_PER_TOKEN + roster.numbers() * BYTES_PER_INSTANCE
+fn topology_size(members: &[u32], table: &InstanceTable) -> usize {
+    let tokens: usize = members.iter().map(|number| table.at(*number).tokens.len()).sum();
+    tokens * BYTES_PER_TOKEN + table.numbers() * BYTES_PER_INSTANCE
 }
 
 impl ShardCache {
@@ -203,7 +203,7 @@ impl ShardCache {
     pub(crate) fn topology<'a>(
         &self,
         part: &'a ShardMembers,
-        roster: &Roster,
+        table: &InstanceTable,
         options: &RingOptions,
         whole: &'a Topology,
     ) -> &'a Topology {
@@ -211,8 +211,8 @@ impl ShardCache {
         let mut is_new = false;
         let plain = part.plain.get_or_init(|| {
             is_new = true;
-            let topology = Topology::plain(&roster.part(members), options, whole.placement());
-            let memory = Reservation::new(&self.topology_bytes, topology_size(members, roster));
+            let topology = Topology::plain(&table.part(members), options, whole.placement());
+            let memory = Reservation::new(&self.topology_bytes, topology_size(members, table));
             Box::new(ShardTopology { topology, _memory: memory })
         });
         if is_new {
@@ -225,9 +225,9 @@ impl ShardCache {
         if part.indexed.get().is_none() && part.walks.fetch_add(1, Ordering::Relaxed) == due {
             part.indexed.get_or_init(|| {
                 let limit = if part.is_for_all { usize::MAX } else { MAX_INDEX_BYTES };
-                let memory = Reservation::within(&self.index_bytes, topology_size(members, roster), limit)?;
+                let memory = Reservation::within(&self.index_bytes, topology_size(members, table), limit)?;
                 // Building on `plain` shares its tokens.
-                let members = roster.part(members);
+                let members = table.part(members);
                 let topology = Topology::build(&members, options, whole.placement(), Some((plain, &members)));
                 Some(Box::new(ShardTopology { topology, _memory: memory }))
             });
@@ -250,17 +250,17 @@ impl ShardCache {
         &self,
         mut request: Request<'_>,
         zone_awareness: bool,
-        roster: &Roster,
+        table: &InstanceTable,
         topology: &Topology,
     ) -> CachedShard {
-        let zones = self.zones.get_or_init(|| Zones::of(roster, topology, zone_awareness));
+        let zones = self.zones.get_or_init(|| Zones::of(table, topology, zone_awareness));
         if zones.includes_all(request.size) {
             request.tenant = "";
             request.size = 0;
         }
         match self.resident.find(&request) {
             Some(slot) => CachedShard::Resident(slot),
-            None => self.get_evictable_or_select(request, RingView { zones, roster, topology }),
+            None => self.get_evictable_or_select(request, RingView { zones, table, topology }),
         }
     }
 
@@ -272,7 +272,7 @@ impl ShardCache {
         let since = request.lookback.map(|(_, since)| since);
         let Selection { members, until } = ring.select(request.tenant, request.size, since);
         let bytes = BYTES_PER_SHARD + members.as_ref().map_or(0, |members| size_of_val(&**members));
-        let grown = bytes + members.as_ref().map_or(0, |members| topology_size(members, ring.roster));
+        let grown = bytes + members.as_ref().map_or(0, |members| topology_size(members, ring.table));
         match self.resident.insert(&request, ShardMembers::new(members, request.size == 0), grown) {
             Ok(slot) => CachedShard::Resident(slot),
             Err(part) => {

@@ -27,12 +27,12 @@ use self::health::{Health, NextChange, Times};
 pub use self::results::{Owner, Replicas, ReplicationSet};
 pub use self::shard::Shard;
 pub(in crate::ring) use self::shard::ShardView;
+use super::instance_table::{InstanceTable, visible_instances};
 use super::operation::Operation;
 use super::options::{LookupStrategy, RingOptions};
 use super::reference::SnapshotRef;
 use super::replication::{RingError, SelectedReplicas, Strategy};
 use super::ring_instance::RingInstance;
-use super::roster::{Roster, visible_instances};
 use super::shuffle::ShardCache;
 use super::topology::{Members, Topology};
 use crate::ring::desc::Desc;
@@ -57,13 +57,13 @@ pub struct Snapshot {
 #[derive(Debug)]
 struct Layout {
     options: RingOptions,
-    roster: Roster,
+    table: InstanceTable,
     topology: Topology,
     digest: u128,
     /// How many replicas of a key may fail when all are healthy and none extends the set.
     spare: Option<usize>,
     shards: ShardCache,
-    /// The result of [`Roster::shared_addresses`], computed on first use.
+    /// The result of [`InstanceTable::shared_addresses`], computed on first use.
     shared_addresses: OnceLock<Vec<Vec<u32>>>,
     /// A counter that rotates the first instance called by minimised quorum requests.
     turns: AtomicUsize,
@@ -256,13 +256,13 @@ impl Snapshot {
     /// Returns all instances in id order.
     #[must_use]
     pub fn instances(&self) -> &[RingInstance] {
-        self.layout.roster.instances()
+        self.layout.table.instances()
     }
 
     /// Returns the instance with this id.
     #[must_use]
     pub fn instance(&self, id: &str) -> Option<&RingInstance> {
-        self.layout.roster.number_of(id).map(|number| self.at(number))
+        self.layout.table.number_of(id).map(|number| self.at(number))
     }
 
     /// Returns the stored ring that this snapshot was built from, including tombstones and excluded zones.
@@ -274,7 +274,7 @@ impl Snapshot {
     /// Returns `true` if the instance's state serves `op` and its heartbeat was recent when the snapshot was built.
     #[must_use]
     pub fn is_healthy(&self, id: &str, op: Operation) -> bool {
-        self.layout.roster.number_of(id).is_some_and(|number| self.health.serves(number, op))
+        self.layout.table.number_of(id).is_some_and(|number| self.health.serves(number, op))
     }
 
     /// Returns the number of instances that are healthy for `op`.
@@ -286,14 +286,14 @@ impl Snapshot {
     /// Returns an instance's last heartbeat.
     #[must_use]
     pub fn heartbeat(&self, id: &str) -> Option<Heartbeat> {
-        let (place, number) = self.layout.roster.find(id)?;
+        let (place, number) = self.layout.table.find(id)?;
         Some(self.judged(place, number, self.ring.instances.get(id)?.timestamp))
     }
 
     /// Iterates over all instances and their last heartbeats, in id order.
     pub fn heartbeats(&self) -> impl Iterator<Item = (&RingInstance, Heartbeat)> {
         let timestamps = visible_instances(&self.ring, &self.layout.options).map(|(_, instance)| instance.timestamp);
-        let all = self.layout.roster.numbered().zip(timestamps).enumerate();
+        let all = self.layout.table.numbered().zip(timestamps).enumerate();
         all.map(|(place, ((number, one), timestamp))| (one, self.judged(place, number, timestamp)))
     }
 
@@ -346,7 +346,7 @@ impl Snapshot {
     pub fn ownership(&self) -> Vec<(Arc<str>, f64)> {
         let widths = self.layout.topology.owned_widths();
         let share = |number: u32| widths[number as usize] as f64 / 2_f64.powi(32);
-        self.layout.roster.numbered().map(|(number, one)| (one.id.clone(), share(number))).collect()
+        self.layout.table.numbered().map(|(number, one)| (one.id.clone(), share(number))).collect()
     }
 
     /// Returns the number of zones, including those without tokens. The empty zone counts as one.
@@ -368,22 +368,22 @@ impl Snapshot {
     /// Returns the instance with this number, which must be in use.
     #[inline]
     pub(crate) fn at(&self, number: u32) -> &RingInstance {
-        self.layout.roster.at(number)
+        self.layout.table.at(number)
     }
 
     /// Returns an instance's number.
     pub(crate) fn number_of(&self, id: &str) -> Option<u32> {
-        self.layout.roster.number_of(id)
+        self.layout.table.number_of(id)
     }
 
     /// Returns an exclusive upper bound on the numbers in use.
     pub(crate) fn numbers(&self) -> usize {
-        self.layout.roster.numbers()
+        self.layout.table.numbers()
     }
 
     /// Returns the instance with this number, if any.
     pub(crate) fn get_number(&self, number: u32) -> Option<&RingInstance> {
-        self.layout.roster.get(number)
+        self.layout.table.get(number)
     }
 
     /// Returns the tokens and the replicas of each key, regardless of health.

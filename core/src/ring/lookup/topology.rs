@@ -14,10 +14,10 @@ use smallvec::SmallVec;
 use self::claims::Claims;
 use self::index::{INLINE, Index};
 use self::stable_ring::StableRing;
+use super::instance_table::InstanceTable;
 use super::operation::{Operation, bit_of, has_bit};
 use super::options::{LookupStrategy, RingOptions};
 use super::placement::Placement;
-use super::roster::Roster;
 use crate::ring::desc::InstanceState;
 use crate::shared_map::Cursor;
 
@@ -68,19 +68,19 @@ struct Zone {
 impl Topology {
     /// Builds the indexes, reusing the unchanged parts of `before`.
     pub(crate) fn build(
-        roster: &Roster,
+        table: &InstanceTable,
         options: &RingOptions,
         placement: Placement,
-        before: Option<(&Self, &Roster)>,
+        before: Option<(&Self, &InstanceTable)>,
     ) -> Self {
         let mut touched = None;
         let claims = before.and_then(|(before, others)| {
             let mut claims = before.claims.clone();
-            touched = claims.update(others, roster);
+            touched = claims.update(others, table);
             touched.is_some().then_some(claims)
         });
-        let claims = claims.unwrap_or_else(|| Claims::of(roster));
-        let mut topology = Self::without_index(roster, options, placement, claims);
+        let claims = claims.unwrap_or_else(|| Claims::of(table));
+        let mut topology = Self::without_index(table, options, placement, claims);
         if topology.spreads {
             return topology;
         }
@@ -92,13 +92,13 @@ impl Topology {
         topology
     }
 
-    fn without_index(roster: &Roster, options: &RingOptions, placement: Placement, claims: Claims) -> Self {
-        let mut zones: Vec<&str> = roster.instances().iter().map(|one| &*one.zone).collect();
+    fn without_index(table: &InstanceTable, options: &RingOptions, placement: Placement, claims: Claims) -> Self {
+        let mut zones: Vec<&str> = table.instances().iter().map(|one| &*one.zone).collect();
         zones.sort_unstable();
         zones.dedup();
         let zone_count = zones.len();
         zones.retain(|zone| !zone.is_empty());
-        let numbers = roster.numbers();
+        let numbers = table.numbers();
         let is_cortex = placement == Placement::Cortex;
         let mut topology = Self {
             replication_factor: options.replication_factor.max(1),
@@ -118,7 +118,7 @@ impl Topology {
             owning: 0,
             index: None,
         };
-        for (number, one) in roster.numbered() {
+        for (number, one) in table.numbered() {
             let zone = zones.binary_search(&&*one.zone).map_or(NO_ZONE, |zone| zone as u32);
             let in_zone = topology.zone_aware && zone != NO_ZONE;
             topology.states[number as usize] = one.state;
@@ -148,8 +148,8 @@ impl Topology {
     }
 
     /// Builds a topology without the lookup index, which takes a fraction of the memory.
-    pub(crate) fn plain(roster: &Roster, options: &RingOptions, placement: Placement) -> Self {
-        Self::without_index(roster, options, placement, Claims::of(roster))
+    pub(crate) fn plain(table: &InstanceTable, options: &RingOptions, placement: Placement) -> Self {
+        Self::without_index(table, options, placement, Claims::of(table))
     }
 
     /// Returns the rules that choose replicas.

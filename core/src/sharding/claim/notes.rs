@@ -75,7 +75,7 @@ const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
 pub(in crate::sharding) struct Notes {
     /// The shards that ended on the participant without an orderly stop.
     pub(in crate::sharding) unclean: BTreeSet<u32>,
-    /// The participant publishes `recovering` and `failing`. With leases, it also hands a shard over as soon as the
+    /// The participant publishes `recovering` and `failing`. With leases, it also hands a shard off as soon as the
     /// target is ready, whatever the others' views.
     pub(in crate::sharding) current: bool,
     /// The participant's previous process crashed a short time ago.

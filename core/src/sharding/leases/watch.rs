@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::record::{Content, Lane, Operation, Record, Response, Side};
 use super::{Goal, Leases};
 use crate::sharding::claim::Session;
-use crate::sharding::roster::WATCHED_SESSIONS;
+use crate::sharding::participants::WATCHED_SESSIONS;
 use crate::sharding::rules::Rule;
 
 /// The observation of one session.

@@ -138,14 +138,14 @@ impl ShardMachine {
     pub(super) fn rate(&self, shard: u32, slot: &Slot) -> Option<u64> {
         match slot.is_held() {
             true => self.activity.runs.get(&shard).map(|history| history.per_minute),
-            false => self.roster.members.get(&slot.holder.as_ref()?.id)?.claim.rate(shard),
+            false => self.participants.members.get(&slot.holder.as_ref()?.id)?.claim.rate(shard),
         }
     }
 
     /// Returns `true` if a shard's rate comes from a claim that its owner may have sent before measuring it. A claim
     /// does not distinguish such a shard from an idle one.
     pub(super) fn is_rate_premature(&self, slot: &Slot) -> bool {
-        let holder = slot.holder.as_ref().and_then(|holder| self.roster.members.get(&holder.id));
+        let holder = slot.holder.as_ref().and_then(|holder| self.participants.members.get(&holder.id));
         !slot.is_held() && holder.is_some_and(|holder| holder.changed_at < holder.holds_since + RATE_WINDOW)
     }
 

@@ -10,7 +10,7 @@ use super::handoff::Slot;
 use super::{Output, ShardMachine, Stage};
 use crate::sharding::balance::{BALANCE_ROUND, Fleet, Load, MIN_LOAD, PauseStamp, Plan, Planner, is_enough};
 use crate::sharding::claim::{BalanceNotes, Claim};
-use crate::sharding::roster::{Agreement, Member};
+use crate::sharding::participants::{Agreement, Member};
 use crate::sharding::status::BalancingStatus;
 
 /// The number of participants that publish the plan.
@@ -81,7 +81,7 @@ impl ShardMachine {
         if self.takes_part() && !self.balances() {
             return Some(&self.config.own.id);
         }
-        self.roster.live().find(|member| !member.claim.notes.balance.enabled).map(|member| &*member.peer.id)
+        self.participants.live().find(|member| !member.claim.notes.balance.enabled).map(|member| &*member.peer.id)
     }
 
     pub(super) fn plan_in_force(&self) -> Option<&Arc<Plan>> {
@@ -102,9 +102,9 @@ impl ShardMachine {
             balancer.pause = PauseStamp::default();
         }
         // The claims of ended processes count too, so that a pause can outlast a stop of all participants.
-        let pauses = self.roster.members.values().map(|member| member.claim.notes.balance.pause);
+        let pauses = self.participants.members.values().map(|member| member.claim.notes.balance.pause);
         balancer.pause = pauses.fold(balancer.pause, PauseStamp::max);
-        let published = self.roster.live().filter_map(|member| member.claim.notes.balance.plan.as_ref());
+        let published = self.participants.live().filter_map(|member| member.claim.notes.balance.plan.as_ref());
         balancer.plan = published.chain(&balancer.plan).max_by_key(|plan| plan.rank()).cloned();
 
         let Some(plan) = &balancer.plan else { return };
@@ -112,11 +112,11 @@ impl ShardMachine {
         let is_carrier =
             |member: &&Member| member.claim.notes.balance.plan.as_ref().is_some_and(|one| one.hash() == plan.hash());
         // If several nodes have published a missing plan again, only the one with the smallest id keeps doing so.
-        let is_needed = match self.roster.live().find(is_carrier) {
+        let is_needed = match self.participants.live().find(is_carrier) {
             Some(carrier) => balancer.carries_plan && !is_earlier(carrier),
             None => true,
         };
-        balancer.carries_plan = is_needed || !self.roster.live().nth(CARRIERS - 1).is_some_and(is_earlier);
+        balancer.carries_plan = is_needed || !self.participants.live().nth(CARRIERS - 1).is_some_and(is_earlier);
     }
 
     /// Sets each shard's target under a new view. `members` is the view's digest without the plan.
@@ -171,7 +171,7 @@ impl ShardMachine {
         let planner = &mut self.balancer.planner;
         // The planner moves no resting shard, so such a move undoes an earlier one.
         if planner.is_resting(now, shard) {
-            let notes = self.roster.members.get(from).map(|member| &member.claim.notes);
+            let notes = self.participants.members.get(from).map(|member| &member.claim.notes);
             let has_failed = notes.is_some_and(|notes| notes.unclean.contains(&shard));
             let has_started = slot.giver.is_none() || self.loans.was_returned(shard);
             if has_started || has_failed {
@@ -201,7 +201,7 @@ impl ShardMachine {
 
     /// Runs a round of the planner, if this node is the first participant. A new plan takes effect in the next step.
     pub(super) fn plan_moves(&mut self, now: Duration) {
-        if !(self.balances() && self.balancer.planner.is_due(now) && self.roster.is_first(&self.config.own.id)) {
+        if !(self.balances() && self.balancer.planner.is_due(now) && self.participants.is_first(&self.config.own.id)) {
             return;
         }
         if self.balancer.pause.is_paused() || self.balancing_blocker().is_some() {
@@ -220,7 +220,7 @@ impl ShardMachine {
 
     /// Returns `true` if a shard has failed on its target, which will start it again.
     fn awaits_retry(&self, shard: u32, slot: &Slot) -> bool {
-        let target = slot.target.as_ref().and_then(|target| self.roster.members.get(&target.id));
+        let target = slot.target.as_ref().and_then(|target| self.participants.members.get(&target.id));
         self.owner(slot).is_none() && target.is_some_and(|target| target.claim.notes.unclean.contains(&shard))
     }
 
@@ -229,7 +229,8 @@ impl ShardMachine {
         if let Some(id) = self.participant_without_balancing() {
             return Some(format!("instance {id} does not have balance_by_load, so shards are placed by count"));
         }
-        let mut claims = self.roster.live().map(|member| &member.claim).chain(self.echo().filter(|own| !own.left));
+        let mut claims =
+            self.participants.live().map(|member| &member.claim).chain(self.echo().filter(|own| !own.left));
         if claims.any(|claim| claim.notes.port.blocked || !claim.notes.port.unreached.is_empty()) {
             return Some("a message port is unreachable, so a move could lose its state".to_owned());
         }
@@ -266,7 +267,7 @@ impl ShardMachine {
     /// Returns the state of balancing, or `None` if no participant has it switched on.
     #[must_use]
     pub fn balancing_status(&self) -> Option<BalancingStatus> {
-        let is_enabled = self.balances() || self.roster.live().any(|member| member.claim.notes.balance.enabled);
+        let is_enabled = self.balances() || self.participants.live().any(|member| member.claim.notes.balance.enabled);
         is_enabled
             .then(|| BalancingStatus { paused: self.balancer.pause.is_paused(), blocked_by: self.balancing_blocker() })
     }
@@ -290,7 +291,7 @@ impl ShardMachine {
     #[must_use]
     pub fn agreed_pause(&self) -> Option<bool> {
         let agrees = |claim: &Claim| !claim.notes.balance.enabled || claim.notes.balance.pause == self.balancer.pause;
-        let is_agreed = self.echo().is_some_and(agrees) && self.roster.live().all(|member| agrees(&member.claim));
+        let is_agreed = self.echo().is_some_and(agrees) && self.participants.live().all(|member| agrees(&member.claim));
         (is_agreed && !self.minority).then_some(self.balancer.pause.is_paused())
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::handoff::Phase;
 use super::{Output, ShardMachine, StopReason};
 use crate::sharding::claim::Held;
-use crate::sharding::roster::{Agreement, Member};
+use crate::sharding::participants::{Agreement, Member};
 use crate::sharding::rules::Rule;
 
 /// Whether this node may run shards that the majority runs too.
@@ -45,7 +45,7 @@ impl ShardMachine {
 
     /// Updates [`Contact`] after the shards of this step have started. `has_started` is set if any did.
     pub(super) fn update_contact(&mut self, now: Duration, has_started: bool) {
-        let has_support = self.roster.hears_quorum() && self.roster.has_met_peers;
+        let has_support = self.participants.hears_quorum() && self.participants.has_met_peers;
         if self.minority || (has_started && !has_support) {
             self.contact = Contact::Isolated;
         }
@@ -64,7 +64,7 @@ impl ShardMachine {
     /// Updates each shard's holder from the claims. Returns the shards that a peer took over from this node.
     pub(super) fn read_claims(&mut self) -> Vec<u32> {
         let mut bids: Vec<Option<Bid<'_>>> = vec![None; self.slots.len()];
-        for member in self.roster.members.values() {
+        for member in self.participants.members.values() {
             if member.claim.incarnation == self.config.incarnation || member.claim.shards != self.config.shards {
                 continue;
             }
@@ -128,10 +128,12 @@ impl ShardMachine {
     /// isolated node that reaches the lease store must not take the shard in the middle of that move.
     pub(super) fn is_state_out_of_reach(&self, shard: u32) -> bool {
         let last = self.slots[shard as usize].last.as_ref().filter(|(peer, _)| peer.id != self.config.own.id);
-        last.and_then(|(peer, _)| self.roster.members.get(&peer.id)).is_some_and(|Member { live, claim, .. }| {
-            let has_session = claim.session.is_some_and(|session| !self.roster.revoked.contains(&session.id));
-            !live && has_session && claim.message_port().is_some()
-        })
+        last.and_then(|(peer, _)| self.participants.members.get(&peer.id)).is_some_and(
+            |Member { live, claim, .. }| {
+                let has_session = claim.session.is_some_and(|session| !self.participants.revoked.contains(&session.id));
+                !live && has_session && claim.message_port().is_some()
+            },
+        )
     }
 
     /// Restarts the runs that have outbid another, once that run has ended. A shard that moves reloads anyway.

@@ -18,7 +18,7 @@ impl ShardMachine {
     /// Returns the endpoint in a participant's latest claim, or `None` if the participant accepts no messages.
     #[must_use]
     pub fn endpoint(&self, id: &str) -> Option<Endpoint> {
-        let member = self.roster.members.get(id)?;
+        let member = self.participants.members.get(id)?;
         let port = member.claim.message_port()?;
         let incarnation = member.claim.incarnation;
         Some(Endpoint { peer: member.peer.clone(), port, incarnation })
@@ -27,6 +27,6 @@ impl ShardMachine {
     /// Returns the other live participants.
     #[must_use]
     pub fn live_peers(&self) -> Vec<Peer> {
-        self.roster.live().map(|member| member.peer.clone()).collect()
+        self.participants.live().map(|member| member.peer.clone()).collect()
     }
 }

@@ -8,7 +8,7 @@ use super::{Origin, Output, ShardMachine, Stage, StopReason};
 use crate::sharding::balance::Load;
 use crate::sharding::claim::{Held, View};
 use crate::sharding::leases::{Goal, LeaseEvent, Tenure};
-use crate::sharding::roster::Agreement;
+use crate::sharding::participants::Agreement;
 use crate::sharding::rules::Rule;
 use crate::sharding::table::Peer;
 
@@ -132,7 +132,7 @@ impl ShardMachine {
             // A holder with another view is not refusing to release the shard. Only its silence uses up the timeout.
             if is_waiting
                 && is_target
-                && let Some(holder) = slot.holder.as_ref().and_then(|holder| self.roster.members.get(&holder.id))
+                && let Some(holder) = slot.holder.as_ref().and_then(|holder| self.participants.members.get(&holder.id))
                 && holder.claim.view != self.view
             {
                 slot.waiting_since = slot.waiting_since.max(Some(holder.changed_at));
@@ -192,9 +192,11 @@ impl ShardMachine {
     pub(super) fn is_handoff_due(&mut self, now: Duration, shard: u32, target: &Peer, overdue: bool) -> bool {
         let slot = &self.slots[shard as usize];
         let target_agrees =
-            self.roster.members.get(&target.id).map(|member| &member.claim).is_some_and(|claim| match self.pairwise {
-                true => claim.ready && View::same_members(claim.view, self.view),
-                false => claim.view == self.view && (claim.ready || self.leases.is_some() || overdue),
+            self.participants.members.get(&target.id).map(|member| &member.claim).is_some_and(|claim| {
+                match self.pairwise {
+                    true => claim.ready && View::same_members(claim.view, self.view),
+                    false => claim.view == self.view && (claim.ready || self.leases.is_some() || overdue),
+                }
             });
         // If a peer still claims the shard, keep this node's claim until that peer has seen it. Otherwise the peer
         // would keep running the shard with outdated state.
@@ -240,7 +242,7 @@ impl ShardMachine {
                         self.start(shard, epoch, valid);
                     }
                 }
-                LeaseEvent::Revoked(session) => _ = self.roster.revoked.insert(session),
+                LeaseEvent::Revoked(session) => _ = self.participants.revoked.insert(session),
                 LeaseEvent::Ordered(number, result) => self.outputs.push_back(Output::Ordered(number, result)),
             }
         }
@@ -257,7 +259,7 @@ impl ShardMachine {
             deferred: wanted.iter().copied().filter(|shard| self.is_state_out_of_reach(*shard)).collect(),
             acquire: wanted.into_iter().collect(),
             keep: runs.filter(|run| is_kept(run)).map(|run| run.held.shard).collect(),
-            live: self.roster.live().filter_map(|member| member.claim.session).map(|one| (one.id, one)).collect(),
+            live: self.participants.live().filter_map(|member| member.claim.session).map(|one| (one.id, one)).collect(),
             renew: self.stage != Stage::Waiting && now <= self.alive_at + lease / 3,
             // Reclaiming a shard needs the session.
             close: self.leaving_since.is_some() && !self.has_undelivered_state(),
@@ -265,7 +267,7 @@ impl ShardMachine {
         };
         goal.keep.extend(&self.suspension.shards);
         if self.stage == Stage::Active {
-            goal.neighbours = self.roster.sessions_to_watch(&self.config.own.id);
+            goal.neighbours = self.participants.sessions_to_watch(&self.config.own.id);
         }
         let Some(leases) = &mut self.leases else { return };
         let before = leases.session();
@@ -317,7 +319,7 @@ impl ShardMachine {
         let is_released = if *incarnation == self.config.incarnation {
             !slot.unclean
         } else {
-            self.roster.members.get(&peer.id).map(|member| &member.claim).is_some_and(|claim| {
+            self.participants.members.get(&peer.id).map(|member| &member.claim).is_some_and(|claim| {
                 claim.incarnation == *incarnation
                     && claim.held.binary_search_by_key(&shard, |held| held.shard).is_err()
                     && !claim.notes.unclean.contains(&shard)

@@ -19,7 +19,7 @@ use std::time::Duration;
 use super::states::Offer;
 use super::{Origin, ShardMachine, Source};
 use crate::sharding::claim::{Borrowed, LOAN_TAG_BITS, LoanNotes};
-use crate::sharding::roster::{Member, Roster};
+use crate::sharding::participants::{Member, Participants};
 use crate::sharding::table::Peer;
 use crate::sharding::transfer::Receipt;
 
@@ -70,8 +70,8 @@ enum Stage {
 
 impl Debt {
     /// Returns the lender, if it still lists the loan.
-    fn lender<'a>(&self, shard: u32, roster: &'a Roster) -> Option<&'a Member> {
-        roster.members.get(&self.lender.id).filter(|Member { claim, .. }| {
+    fn lender<'a>(&self, shard: u32, participants: &'a Participants) -> Option<&'a Member> {
+        participants.members.get(&self.lender.id).filter(|Member { claim, .. }| {
             claim.incarnation == self.incarnation && claim.notes.loans.lent.get(&shard) == Some(&self.tag)
         })
     }
@@ -88,13 +88,13 @@ impl Loans {
     }
 
     /// Returns `true` if a live peer may still return a shard's state.
-    pub(super) fn is_borrowed(&self, shard: u32, roster: &Roster) -> bool {
-        self.borrower(shard, roster, false).is_some()
+    pub(super) fn is_borrowed(&self, shard: u32, participants: &Participants) -> bool {
+        self.borrower(shard, participants, false).is_some()
     }
 
-    fn borrower<'a>(&self, shard: u32, roster: &'a Roster, is_returned: bool) -> Option<&'a Member> {
+    fn borrower<'a>(&self, shard: u32, participants: &'a Participants, is_returned: bool) -> Option<&'a Member> {
         let note = Borrowed { tag: self.lent.get(&shard)?.tag, is_returned };
-        roster.live().find(|member| member.claim.notes.loans.borrowed.get(&shard) == Some(&note))
+        participants.live().find(|member| member.claim.notes.loans.borrowed.get(&shard) == Some(&note))
     }
 
     /// Ends the loan of a state that a run has confirmed without borrowing it.
@@ -152,8 +152,8 @@ impl ShardMachine {
     /// Takes back the states that were returned, and ends the loans that no peer can return.
     pub(super) fn update_loans(&mut self, now: Duration) {
         for shard in Vec::from_iter(self.loans.lent.keys().copied()) {
-            let is_borrowed = self.loans.is_borrowed(shard, &self.roster);
-            let returner = self.loans.borrower(shard, &self.roster, true);
+            let is_borrowed = self.loans.is_borrowed(shard, &self.participants);
+            let returner = self.loans.borrower(shard, &self.participants, true);
             let Some(loan) = self.loans.lent.remove(&shard) else { continue };
             let is_open = match (&loan.spare, returner) {
                 _ if self.slots[shard as usize].run.is_some() => false,
@@ -199,7 +199,7 @@ impl ShardMachine {
         if let Some(earlier) = self.loans.debts.get_mut(&shard) {
             earlier.stage = Stage::Settled;
         } else if let Origin::Released(lender) | Origin::Failed(lender) = origin
-            && let Some(Member { claim, live: true, .. }) = self.roster.members.get(&lender.id)
+            && let Some(Member { claim, live: true, .. }) = self.participants.members.get(&lender.id)
             && let Some(&tag) = claim.notes.loans.lent.get(&shard)
             && self.config.message_port.is_some()
         {
@@ -216,7 +216,7 @@ impl ShardMachine {
     /// fails, or makes no progress within the source's patience.
     #[must_use]
     pub fn lender(&self, shard: u32) -> Option<Source> {
-        self.source(self.open_debt(shard)?.lender(shard, &self.roster)?, self.config.longest_pause() * 2 / 5)
+        self.source(self.open_debt(shard)?.lender(shard, &self.participants)?, self.config.longest_pause() * 2 / 5)
     }
 
     /// Returns the confirmation for the state `id`, if that is borrowed from `source`.
@@ -229,7 +229,7 @@ impl ShardMachine {
     /// Gives up a borrowed state. If this returns `true`, the run must end without loading. Otherwise the lender
     /// cannot take the shard back, and the fetch has the usual time limits.
     pub fn return_state(&mut self, shard: u32) -> bool {
-        let lender = self.open_debt(shard).and_then(|debt| debt.lender(shard, &self.roster));
+        let lender = self.open_debt(shard).and_then(|debt| debt.lender(shard, &self.participants));
         let can_return = lender.is_some_and(|lender| lender.live && lender.claim.weight > 0)
             && self.states.offers.get(&shard).is_none_or(|copy| !copy.was_requested);
         if let Some(debt) = self.loans.debts.get_mut(&shard).filter(|_| can_return) {
@@ -242,14 +242,14 @@ impl ShardMachine {
     /// Returns `true` if a shard must not start, because its lender has yet to take the state back.
     pub(super) fn awaits_lender(&self, shard: u32) -> bool {
         let debt = self.loans.debts.get(&shard).filter(|debt| matches!(debt.stage, Stage::Returning | Stage::Returned));
-        debt.and_then(|debt| debt.lender(shard, &self.roster)).is_some_and(|lender| lender.live)
+        debt.and_then(|debt| debt.lender(shard, &self.participants)).is_some_and(|lender| lender.live)
             || self.is_returned_among_peers(shard)
     }
 
     /// Returns `true` if a peer has returned a loan that another peer still lists. A new plan can name this node as the
     /// target meanwhile, and its run would find no state, because the lender has only the spare.
     fn is_returned_among_peers(&self, shard: u32) -> bool {
-        let peers = || self.roster.live().filter(|member| member.peer.id != self.config.own.id);
+        let peers = || self.participants.live().filter(|member| member.peer.id != self.config.own.id);
         let mut returned = peers().filter_map(|peer| peer.claim.notes.loans.borrowed.get(&shard));
         returned.any(|note| {
             note.is_returned && peers().any(|lender| lender.claim.notes.loans.lent.get(&shard) == Some(&note.tag))
@@ -268,7 +268,7 @@ impl ShardMachine {
                     slot.last = Some((debt.lender.clone(), debt.incarnation));
                 }
             }
-            debt.stage == Stage::Returning || debt.lender(shard, &self.roster).is_some()
+            debt.stage == Stage::Returning || debt.lender(shard, &self.participants).is_some()
         });
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Admission, Endpoint};
 use crate::sharding::claim::{Board, Publication};
 use crate::sharding::leases::{Lane, LeaseOrder, Request, Response, Side};
-use crate::sharding::roster::RingView;
+use crate::sharding::participants::RingView;
 use crate::sharding::table::{Peer, ShardTable};
 
 /// An input to a [`ShardMachine`](super::ShardMachine).

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::handoff::{Phase, Slot};
 use super::{BUSY_TICK, Output, ShardMachine, StopReason};
-use crate::sharding::roster::Agreement;
+use crate::sharding::participants::Agreement;
 use crate::sharding::rules::Rule;
 
 /// The number of handoff timeouts for which a shard may work off its backlog.

@@ -83,7 +83,7 @@ impl ShardMachine {
 
     /// Returns `true` if a shard may now stop in order to move to `target`, and counts that stop.
     pub(super) fn admit_stop(&mut self, now: Duration, shard: u32, target: &Peer) -> bool {
-        let Some(claim) = self.roster.members.get(&target.id).map(|member| &member.claim) else { return true };
+        let Some(claim) = self.participants.members.get(&target.id).map(|member| &member.claim) else { return true };
         if self.config.message_port.is_none() || claim.message_port().is_none() {
             return true;
         }

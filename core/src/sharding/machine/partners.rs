@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Endpoint, ShardMachine};
-use crate::sharding::roster::Member;
+use crate::sharding::participants::Member;
 use crate::sharding::table::Peer;
 
 /// The peers that have a message port and have been live.
@@ -51,14 +51,14 @@ impl ShardMachine {
         if self.config.message_port.is_none() {
             return;
         }
-        let members = &self.roster.members;
+        let members = &self.participants.members;
         self.partners.0.retain(|id, partner| {
             let member = members.get(id).filter(|member| member.claim.incarnation == partner.incarnation);
             partner.held = partner.held.filter(|_| member.is_some_and(|member| member.live));
             member.is_some()
         });
 
-        for member in self.roster.live().filter(|member| member.claim.message_port().is_some()) {
+        for member in self.participants.live().filter(|member| member.claim.message_port().is_some()) {
             let partner = self.partners.0.entry(member.peer.id.clone()).or_default();
             partner.incarnation = member.claim.incarnation;
             partner.live_at = now;
@@ -90,13 +90,14 @@ impl ShardMachine {
 
     /// Returns `true` if a missing peer would accept shards, or a peer that is catching up will once no other does.
     pub(super) fn expects_successor(&self) -> bool {
-        self.roster.members.values().any(|member| member.claim.weight > 0 && self.is_missing(member))
-            || self.roster.live().any(|member| member.claim.notes.catching_up)
+        self.participants.members.values().any(|member| member.claim.weight > 0 && self.is_missing(member))
+            || self.participants.live().any(|member| member.claim.notes.catching_up)
     }
 
     /// Returns `true` if a shard should not start yet, because its owner's drain was interrupted and may continue.
     pub(super) fn awaits_owner(&self, shard: u32) -> bool {
-        let owner = self.slots[shard as usize].last.as_ref().and_then(|(peer, _)| self.roster.members.get(&peer.id));
+        let owner =
+            self.slots[shard as usize].last.as_ref().and_then(|(peer, _)| self.participants.members.get(&peer.id));
         owner.is_some_and(|owner| {
             self.is_interrupted(owner) && owner.claim.held.binary_search_by_key(&shard, |held| held.shard).is_ok()
         })
@@ -106,7 +107,7 @@ impl ShardMachine {
     /// [`Input::PortClosed`](super::Input::PortClosed).
     #[must_use]
     pub fn awaited_peers(&self) -> Vec<Peer> {
-        let missing = self.roster.members.values().filter(|member| self.is_missing(member));
+        let missing = self.participants.members.values().filter(|member| self.is_missing(member));
         let awaited = missing.filter(|member| member.claim.weight == 0 || self.losses.is_departing());
         awaited.map(|member| member.peer.clone()).collect()
     }
@@ -114,7 +115,7 @@ impl ShardMachine {
     /// Returns `true` if the process behind an endpoint has certainly ended or discarded its states.
     #[must_use]
     pub fn has_ended(&self, endpoint: &Endpoint) -> bool {
-        let Some(member) = self.roster.members.get(&endpoint.peer.id) else { return true };
+        let Some(member) = self.participants.members.get(&endpoint.peer.id) else { return true };
         let is_closed = self.partners.0.get(&endpoint.peer.id).is_some_and(|partner| partner.is_closed);
         // Release 0.1.2 still serves its states after it has left.
         member.claim.incarnation != endpoint.incarnation || (member.claim.left && member.claim.notes.paces) || is_closed

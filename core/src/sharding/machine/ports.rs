@@ -1,7 +1,7 @@
 //! Checks that the participants can reach each other's message ports, and keeps shards away from a node that is blocked.
 //!
 //! Each participant probes the ports of the few that follow it in id order, and publishes the results. A new process
-//! neither starts nor hands over shards until it knows the result for its own port. A blocked node publishes weight 0.
+//! neither starts nor hands off shards until it knows the result for its own port. A blocked node publishes weight 0.
 //! Peers could not fetch the states of the shards that it already runs, so those are *pinned* to it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::handoff::Slot;
 use super::{Output, ShardMachine};
 use crate::sharding::claim::{PortNotes, process_tag};
-use crate::sharding::roster::Member;
+use crate::sharding::participants::Member;
 use crate::sharding::table::Peer;
 use crate::wording::list;
 
@@ -74,7 +74,7 @@ impl ShardMachine {
     }
 
     fn probing_peers(&self) -> impl Iterator<Item = &Member> {
-        self.roster.live().filter(|member| member.claim.notes.port.probes)
+        self.participants.live().filter(|member| member.claim.notes.port.probes)
     }
 
     fn send_probes(&mut self, now: Duration) {
@@ -98,12 +98,12 @@ impl ShardMachine {
     }
 
     fn is_reached(&self, incarnation: u64) -> bool {
-        self.roster.live().any(|member| member.claim.notes.port.reached.contains(&process_tag(incarnation)))
+        self.participants.live().any(|member| member.claim.notes.port.reached.contains(&process_tag(incarnation)))
     }
 
     fn assess_port(&mut self, now: Duration, port: u16) {
         let tag = process_tag(self.config.incarnation);
-        let failed = self.roster.live().filter(|member| member.claim.notes.port.unreached.contains(&tag));
+        let failed = self.participants.live().filter(|member| member.claim.notes.port.unreached.contains(&tag));
         let failed: Vec<String> = failed.map(|member| member.peer.id.to_string()).collect();
         let is_reached = self.is_reached(self.config.incarnation);
         let outbound_fault = self.outbound_fault();
@@ -155,19 +155,19 @@ impl ShardMachine {
         }
         let is_empty = !self.slots.iter().any(Slot::is_held);
         let is_better = |peer: &Member| !peer.claim.notes.port.blocked || (is_empty && !peer.claim.held.is_empty());
-        (is_empty || self.pins_shards()) && self.roster.accepting().any(is_better)
+        (is_empty || self.pins_shards()) && self.participants.accepting().any(is_better)
     }
 
     fn pins_shards(&self) -> bool {
         // An older peer would take a pinned shard over after the handoff timeout.
         self.ports.is_blocked
             && !self.must_shed_shards()
-            && self.roster.live().all(|member| member.claim.notes.port.probes)
+            && self.participants.live().all(|member| member.claim.notes.port.probes)
     }
 
     /// Makes the owner of each pinned shard its target. That only prevents moves, so the nodes need not agree on it.
     pub(super) fn pin_shards(&mut self) {
-        let peers = self.roster.live().filter(|member| member.claim.notes.port.pins).map(|member| &member.peer);
+        let peers = self.participants.live().filter(|member| member.claim.notes.port.pins).map(|member| &member.peer);
         let pinning: Vec<&Peer> = peers.chain(self.pins_shards().then_some(&self.config.own)).collect();
         for shard in 0..self.slots.len() {
             if let Some(owner) = self.owner(&self.slots[shard]).filter(|owner| pinning.contains(owner)).cloned() {
@@ -177,7 +177,7 @@ impl ShardMachine {
     }
 
     pub(super) fn is_pinned_by_peer(&self, slot: &Slot) -> bool {
-        let holder = slot.holder.as_ref().and_then(|holder| self.roster.members.get(&holder.id));
+        let holder = slot.holder.as_ref().and_then(|holder| self.participants.members.get(&holder.id));
         holder.is_some_and(|holder| holder.claim.notes.port.pins)
     }
 

@@ -6,7 +6,7 @@ use super::handoff::Slot;
 use super::standby::doubled;
 use super::{Output, ShardMachine, Stage};
 use crate::sharding::claim::{Claim, Figures, Held, Notes, Publication, View};
-use crate::sharding::roster::{Agreement, REFRESH_BEATS};
+use crate::sharding::participants::{Agreement, REFRESH_BEATS};
 
 /// The initial and maximum delays before an unchanged claim is published again, while the table is not settled. Without
 /// these repeats, a peer that missed a broadcast would have to wait for the next full state exchange.
@@ -32,16 +32,16 @@ pub(super) struct Publisher {
 impl ShardMachine {
     /// Returns this process's claim as the board shows it.
     pub(super) fn echo(&self) -> Option<&Claim> {
-        let member = self.roster.members.get(&self.config.own.id)?;
+        let member = self.participants.members.get(&self.config.own.id)?;
         Some(&member.claim).filter(|claim| claim.incarnation == self.config.incarnation)
     }
 
     pub(super) fn publish(&mut self, now: Duration) {
-        let own = self.roster.members.get(&self.config.own.id);
+        let own = self.participants.members.get(&self.config.own.id);
         let is_absent = matches!(self.stage, Stage::Waiting | Stage::Left);
         // If this node cannot take part or leaves before publishing, it must still withdraw the claim that its previous
         // process left on the board. Otherwise its heartbeats would keep that claim alive.
-        let is_delayed = self.leases.is_none() && self.roster.ring.joined && self.roster.ring.awaits_name;
+        let is_delayed = self.leases.is_none() && self.participants.ring.joined && self.participants.ring.awaits_name;
         let must_withdraw = (self.conflict.is_some() || is_delayed || self.stage == Stage::Left) && own.is_some();
         if self.config.weight.is_none() || (is_absent && self.publisher.claim.is_none() && !must_withdraw) {
             return;
@@ -56,7 +56,7 @@ impl ShardMachine {
         let needs_refresh = !is_absent && is_echoed && own.is_some_and(|own| own.beats >= REFRESH_BEATS);
         let holders: Vec<_> = self.awaited().filter_map(|slot| Some(slot.holder.as_ref()?.id.clone())).collect();
         let is_changed = self.publisher.claim.as_ref().is_none_or(|published| self.is_news(published, &claim));
-        let first_repeat = (REPEAT_PER_PEER * self.roster.live().count() as u32)
+        let first_repeat = (REPEAT_PER_PEER * self.participants.live().count() as u32)
             .min(self.config.agreement_timeout() / 4)
             .max(FIRST_REPEAT);
         let publisher = &mut self.publisher;
@@ -89,7 +89,7 @@ impl ShardMachine {
         self.outputs.push_back(Output::Publish(Box::new(Publication {
             id: id.to_string(),
             claim,
-            obsolete: if self.agreement == Agreement::Full { self.roster.obsolete(now, id) } else { Vec::new() },
+            obsolete: if self.agreement == Agreement::Full { self.participants.obsolete(now, id) } else { Vec::new() },
             urgent_for: urgent_for.iter().filter(|peer| *peer != id).map(ToString::to_string).collect(),
         })));
     }
@@ -101,7 +101,7 @@ impl ShardMachine {
             return old != new;
         }
         let is_known =
-            |id: &u64| old.revoked.contains(id) || self.roster.live().any(|one| one.claim.revoked.contains(id));
+            |id: &u64| old.revoked.contains(id) || self.participants.live().any(|one| one.claim.revoked.contains(id));
         (old.weight, old.left, old.session, old.view.is_some())
             != (new.weight, new.left, new.session, new.view.is_some())
             || (&old.held, &old.notes) != (&new.held, &new.notes)
@@ -164,7 +164,7 @@ impl ShardMachine {
             notes,
             session: self.session(),
             epoch_sum: self.epoch_sum(),
-            revoked: if left { Vec::new() } else { self.roster.revoked.iter().copied().collect() },
+            revoked: if left { Vec::new() } else { self.participants.revoked.iter().copied().collect() },
         }
     }
 }

@@ -63,7 +63,7 @@ impl ShardMachine {
 
     /// Returns `true` if a peer has stated that it does not run the shard and will not start it.
     fn has_declined(&self, id: &str, shard: u32) -> bool {
-        self.roster.members.get(id).is_some_and(|member| {
+        self.participants.members.get(id).is_some_and(|member| {
             let claim = &member.claim;
             // A drain can end unnoticed while its node is out of reach, but a leave cannot.
             let is_current = member.live || claim.left || claim.notes.leaving;

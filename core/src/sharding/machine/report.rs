@@ -8,7 +8,7 @@ use super::{Output, ShardMachine, Stage, Summary};
 use crate::cold::ColdSort as _;
 use crate::sharding::balance::Load;
 use crate::sharding::leases::Leases;
-use crate::sharding::roster::Agreement;
+use crate::sharding::participants::Agreement;
 use crate::sharding::status::{InstanceShards, ShardStatus, ShardingStatus};
 use crate::sharding::table::{Peer, ShardTable};
 
@@ -67,12 +67,15 @@ impl ShardMachine {
         let leases = self.leases.as_ref();
         let is_router = self.config.weight.is_none();
         // If two configurations conflict, a node that already takes part continues, and only the newcomer is refused.
-        let is_outside = if is_router { self.roster.live().next().is_none() } else { self.stage == Stage::Waiting };
+        let is_outside =
+            if is_router { self.participants.live().next().is_none() } else { self.stage == Stage::Waiting };
         let is_placed = self.slots.iter().all(|slot| slot.target.is_some()) && !self.is_moving();
         let refusal = leases.and_then(|leases| leases.refusal.as_ref()).map(ToString::to_string);
         let refusal = refusal.or_else(|| self.conflict.clone().filter(|_| is_outside));
         Summary {
-            checked: self.board_loaded && !self.roster.ring.instances.is_empty() && leases.is_none_or(|l| l.checked),
+            checked: self.board_loaded
+                && !self.participants.ring.instances.is_empty()
+                && leases.is_none_or(|l| l.checked),
             problem: if refusal.is_some() { None } else { self.problem() },
             refusal,
             wrong_store: leases.is_some_and(Leases::has_wrong_store),
@@ -83,7 +86,7 @@ impl ShardMachine {
             draining: self.draining,
             drained: self.is_drained(),
             has_successor: self.expects_successor()
-                || self.roster.live().any(|member| member.claim.weight > 0 || member.claim.notes.recovering),
+                || self.participants.live().any(|member| member.claim.weight > 0 || member.claim.notes.recovering),
             left: self.has_left.then_some(!self.leave_overdue),
         }
     }
@@ -119,7 +122,7 @@ impl ShardMachine {
         if let Some(error) = &self.publisher.error {
             return Some(format!("this node's claim could not be stored, so shards cannot move: {error}"));
         }
-        if let Some((live, stable)) = self.roster.minority(self.now).filter(|_| self.minority) {
+        if let Some((live, stable)) = self.participants.minority(self.now).filter(|_| self.minority) {
             return Some(format!(
                 "this node sees only {live} of {stable} participants. Check its network, or forget the instances that \
                  will not return"
@@ -201,7 +204,7 @@ impl ShardMachine {
             }
         };
         let own = self.config.weight.map(|_| &self.config.own);
-        let others = self.roster.members.values().filter(|member| own.is_none_or(|own| own.id != member.peer.id));
+        let others = self.participants.members.values().filter(|member| own.is_none_or(|own| own.id != member.peer.id));
         let mut instances: Vec<_> = others
             .filter(|member| !member.claim.left)
             .map(|member| instance(&member.peer, member.claim.weight, member.live))
@@ -211,9 +214,9 @@ impl ShardMachine {
         let summary = self.summary();
         ShardingStatus {
             name: self.config.name.clone(),
-            leases: self.leases.is_some() || self.roster.live().any(|member| member.claim.leases),
+            leases: self.leases.is_some() || self.participants.live().any(|member| member.claim.leases),
             lease_stores: self.lease_status(),
-            draining: self.draining || self.roster.ring.read_only,
+            draining: self.draining || self.participants.ring.read_only,
             minority: self.minority,
             problem: summary.refusal.or(summary.problem).or(summary.stuck),
             counters: self.counters,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Endpoint, Origin, ShardMachine, State};
 use crate::sharding::frame::MessageErrorKind as Kind;
-use crate::sharding::roster::Member;
+use crate::sharding::participants::Member;
 use crate::sharding::transfer::Query;
 
 /// A peer that may have a shard's state.
@@ -105,7 +105,7 @@ impl ShardMachine {
             is_takeover: matches!(origin, Origin::Failed(_) | Origin::TimedOut(_)),
             waits: false,
         };
-        let member = previous.filter(|id| **id != self.config.own.id).and_then(|id| self.roster.members.get(id));
+        let member = previous.filter(|id| **id != self.config.own.id).and_then(|id| self.participants.members.get(id));
         let previous = member.and_then(|member| self.source(member, self.patience(member, origin)?));
         Search { shard, query, previous, has_asked_peers: false, failure: None, is_lost: false }
     }
@@ -151,7 +151,7 @@ impl ShardMachine {
     fn other_sources(&self, query: &Query) -> Vec<Source> {
         // A takeover rarely finds a state, and its requests have already waited.
         let patience = self.config.handoff_timeout / if query.is_takeover { 30 } else { 4 };
-        let sources = self.roster.live().filter_map(|member| self.source(member, patience));
+        let sources = self.participants.live().filter_map(|member| self.source(member, patience));
         sources.filter(|source| source.has_chunks || !query.is_takeover).collect()
     }
 

@@ -87,14 +87,15 @@ impl ShardMachine {
     }
 
     pub(super) fn update_standby(&mut self, now: Duration) {
-        self.standby.has_caught_up |= self.stage == Stage::Active && !self.roster.ring.catching_up;
+        self.standby.has_caught_up |= self.stage == Stage::Active && !self.participants.ring.catching_up;
         if self.standby.recovering_until.is_none() && self.follows_crash() {
             let time = self.config.lease.map_or(self.config.agreement_timeout(), |lease| lease + FAILOVER_MARGIN);
             self.standby.recovering_until = Some(self.began + time);
         }
         self.standby.failing.take_if(|failing| now >= failing.at.max(failing.standby_until) + FAILURE_MEMORY);
         // Older peers do not report their failures.
-        let has_better_peer = self.roster.accepting().any(|one| one.claim.notes.current && !one.claim.notes.failing);
+        let has_better_peer =
+            self.participants.accepting().any(|one| one.claim.notes.current && !one.claim.notes.failing);
         self.standby.better_peer_since = has_better_peer.then(|| self.standby.better_peer_since.unwrap_or(now));
         let is_to_blame = self.is_failing() && self.is_to_blame();
         let Some(failing) = &mut self.standby.failing else { return };
@@ -116,7 +117,7 @@ impl ShardMachine {
     /// Returns `true` if the previous process of this instance crashed in a way that can keep shards from running.
     /// Without leases, a new process takes its shards back within a second, so only a crash before then counts.
     fn follows_crash(&self) -> bool {
-        let claim = self.roster.members.get(&self.config.own.id).map(|member| &member.claim);
+        let claim = self.participants.members.get(&self.config.own.id).map(|member| &member.claim);
         let crashed = claim.filter(|claim| claim.incarnation != self.config.incarnation && !claim.left);
         match &self.leases {
             Some(leases) => crashed.is_some() || leases.found_predecessor,
@@ -136,7 +137,7 @@ impl ShardMachine {
         }
         hopeless > 1
             && others().all(|run| run.serving_since.is_some())
-            && !self.roster.live().any(|member| member.claim.notes.failing)
+            && !self.participants.live().any(|member| member.claim.notes.failing)
     }
 
     pub(super) fn is_recovering(&self) -> bool {
@@ -152,12 +153,12 @@ impl ShardMachine {
     }
 
     pub(super) const fn is_catching_up(&self) -> bool {
-        self.roster.ring.catching_up && !self.standby.has_caught_up
+        self.participants.ring.catching_up && !self.standby.has_caught_up
     }
 
     /// A peer that gives way to this node must not count here, or both would keep changing their weights.
     pub(super) fn is_on_standby(&self) -> bool {
-        let peers = || self.roster.accepting().filter(|one| !one.claim.notes.failing);
+        let peers = || self.participants.accepting().filter(|one| !one.claim.notes.failing);
         // Nodes that recover together do not count for each other, or the first to recover would get every shard.
         let has_steady_peer = || peers().any(|one| !one.restarted && !one.claim.notes.catching_up);
         let has_ready_peer = || peers().any(|one| one.claim.notes.caught_up && !one.claim.notes.port.blocked);

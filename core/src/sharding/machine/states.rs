@@ -213,7 +213,7 @@ impl ShardMachine {
         offer.was_requested = true;
         offer.delivered = 0;
         // Only participants become readers, which bounds their number.
-        offer.query = self.roster.members.contains_key(&*query.reader).then_some(query);
+        offer.query = self.participants.members.contains_key(&*query.reader).then_some(query);
         if offer.query.as_ref().is_some_and(|query| query.waits) {
             offer.add_reader();
         }
@@ -246,7 +246,7 @@ impl ShardMachine {
     fn whole_state(&mut self, shard: u32) -> Result<Bytes, String> {
         let offer = self.states.offers.get_mut(&shard).ok_or(NO_STATE)?;
         // The request does not name its sender, but a claimant of a later release must be another node.
-        let is_later = |id: &str| self.roster.members.get(id).is_some_and(|member| member.claim.notes.paces);
+        let is_later = |id: &str| self.participants.members.get(id).is_some_and(|member| member.claim.notes.paces);
         if offer.claimants.iter().any(|id| is_later(id) && !offer.readers.contains(&**id)) {
             return Err(NO_STATE.to_owned());
         }
@@ -281,7 +281,7 @@ impl ShardMachine {
     /// Discards the states that their shards' new owners no longer wait for, and all states once the node has left.
     pub(super) fn expire_states(&mut self, now: Duration) {
         // A stop of all instances ends the table as planned.
-        let mut peers = self.roster.members.values().filter(|member| member.peer.id != self.config.own.id);
+        let mut peers = self.participants.members.values().filter(|member| member.peer.id != self.config.own.id);
         if self.stage == Stage::Left && peers.all(|peer| peer.claim.left || peer.claim.notes.leaving) {
             self.states.offers.retain(|_, offer| !offer.is_shut_down);
         }
@@ -290,7 +290,7 @@ impl ShardMachine {
         let mut expired = Vec::new();
         for (&shard, offer) in &mut self.states.offers {
             let slot = &self.slots[shard as usize];
-            if slot.is_held() || (self.stage != Stage::Left && self.loans.is_borrowed(shard, &self.roster)) {
+            if slot.is_held() || (self.stage != Stage::Left && self.loans.is_borrowed(shard, &self.participants)) {
                 continue;
             }
             if now >= offer.since + timeout {
@@ -298,7 +298,7 @@ impl ShardMachine {
                 offer.readers.clear();
             }
 
-            let holder = slot.holder.as_ref().and_then(|holder| self.roster.members.get(&holder.id));
+            let holder = slot.holder.as_ref().and_then(|holder| self.participants.members.get(&holder.id));
             if holder.is_some_and(|holder| offer.claimants.insert(holder.peer.id.clone())) {
                 offer.claimed_at = Some(now);
             }

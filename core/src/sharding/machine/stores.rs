@@ -9,7 +9,7 @@ use crate::sharding::claim::{Notes, query_id};
 use crate::sharding::lease_status::LeaseStatus;
 use crate::sharding::lease_stores::LeaseStores;
 use crate::sharding::leases::{Goal, LeaseOrder, Leases, Side, Witness};
-use crate::sharding::roster::Member;
+use crate::sharding::participants::Member;
 use crate::sharding::rules::Rule;
 
 /// The number of peers that a joining node queries. One answer is enough.
@@ -34,12 +34,12 @@ impl ShardMachine {
             return;
         }
         if self.rules.has(Rule::Remember) {
-            let claims = self.roster.members.values().map(|member| &member.claim);
+            let claims = self.participants.members.values().map(|member| &member.claim);
             let sums = claims.filter(|claim| self.config.is_compatible(claim)).map(|claim| claim.epoch_sum);
             self.stores.remembered_sum = sums.fold(self.stores.remembered_sum, u64::max);
         }
         if self.rules.has(Rule::Witness) {
-            let mut peers: Vec<_> = self.roster.live().filter(|one| !one.claim.notes.joining).collect();
+            let mut peers: Vec<_> = self.participants.live().filter(|one| !one.claim.notes.joining).collect();
             // Prefer owners, whose sessions the table names, and then the peers that follow this node.
             peers.cold_sort_by_key(|one| (one.claim.held.is_empty(), one.peer.id < self.config.own.id));
             self.stores.witnesses = peers.into_iter().filter_map(|one| self.witness(one)).take(WITNESSES).collect();
@@ -58,17 +58,20 @@ impl ShardMachine {
 
     /// Returns the parts of the goal that concern the choice of store.
     pub(super) fn store_goal(&self, leases: &Leases) -> Goal {
-        let peers = || self.roster.live().filter(|member| member.claim.session.is_some());
+        let peers = || self.participants.live().filter(|member| member.claim.session.is_some());
         // A joining peer may have read its epochs from the wrong store.
         let established = peers().filter(|member| !member.claim.notes.joining);
         let mut floor = established.map(|member| member.claim.epoch_sum).max().unwrap_or(0);
         // Established peers take precedence, because a participant that is gone may have had the wrong store.
-        if self.stores.witnesses.is_empty() && !self.roster.ring.instances.is_empty() {
+        if self.stores.witnesses.is_empty() && !self.participants.ring.instances.is_empty() {
             floor = floor.max(self.stores.remembered_sum);
         }
         let other = self.config.lease_stores.get(leases.home.other() as usize);
-        let away =
-            self.roster.members.values().filter(|member| other.is_some() && member.claim.notes.stores.home() == other);
+        let away = self
+            .participants
+            .members
+            .values()
+            .filter(|member| other.is_some() && member.claim.notes.stores.home() == other);
         let query_of = |member: &Member| {
             let query = query_id(member.claim.incarnation, self.session()?.id);
             member.claim.notes.queries.contains(&query).then_some(query)
@@ -77,7 +80,7 @@ impl ShardMachine {
             floor,
             away: away.filter_map(|member| Some(member.claim.session?.id)).collect(),
             witnesses: self.stores.witnesses.clone(),
-            queries: self.roster.live().filter_map(query_of).collect(),
+            queries: self.participants.live().filter_map(query_of).collect(),
             may_redirect: self.stage == Stage::Active && peers().all(|member| member.claim.notes.stores.twin),
             ..Goal::default()
         }
@@ -147,7 +150,7 @@ impl ShardMachine {
         let own =
             self.leases.as_ref().filter(|_| self.stage != Stage::Left).map(|leases| self.own_lease_stores(leases));
         let peers =
-            self.roster.live().filter(|one| one.claim.leases).map(|one| (&one.peer.id, &one.claim.notes.stores));
+            self.participants.live().filter(|one| one.claim.leases).map(|one| (&one.peer.id, &one.claim.notes.stores));
         let all: Vec<_> = own.iter().map(|own| (&self.config.own.id, own)).chain(peers).collect();
         // A participant reports its own knowledge, and a router that of the first participant.
         let (_, known) = *all.first()?;
@@ -172,7 +175,7 @@ impl ShardMachine {
                 reason.unwrap_or("this node has only one lease store")
             ));
         }
-        let refused = self.roster.live().find(|member| member.claim.notes.wrong_store)?;
+        let refused = self.participants.live().find(|member| member.claim.notes.wrong_store)?;
         Some(format!(
             "instance {} does not find the current table in its lease store, and runs no shards. Run `annulus \
              problems` there",

@@ -241,7 +241,7 @@ impl GuideShared {
 
     /// Returns the live nodes with their latest acknowledgements, and the missing participants.
     pub(crate) async fn fleet(&self) -> Fleet {
-        let mut fleet = self.state.lock().roster(&self.members.load().list, self.env.instant());
+        let mut fleet = self.state.lock().observe_fleet(&self.members.load().list, self.env.instant());
         for (name, ack) in &mut fleet.nodes {
             *ack = self.ack_of(name).await;
         }

@@ -80,7 +80,7 @@ impl Inbox {
             self.unfinished_tells -= usize::from(handling.is_tell);
             if handling.is_exclusive {
                 Handling::default().set();
-                if self.run.has_handed_over() {
+                if self.run.has_final_state() {
                     let cause = "a handler ended after hand_over, so the state may lack its changes";
                     self.table.report_loss(self.run.shard, cause);
                 }

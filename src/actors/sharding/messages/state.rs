@@ -52,8 +52,8 @@ pub(crate) struct RunState {
     /// Cancelled when the state is decoded or the run ends.
     settled: CancellationToken,
     report_to: Option<Source>,
-    handed_over: Option<State>,
-    /// Whether `handed_over` dates from after the stop signal, and so includes all updates.
+    for_next_run: Option<State>,
+    /// Whether `for_next_run` dates from after the stop signal, and so includes all updates.
     is_final: bool,
     /// Whether the application has taken or handed over a state.
     is_used: bool,
@@ -61,7 +61,7 @@ pub(crate) struct RunState {
 }
 
 impl ShardStop for Run {
-    fn has_handed_over(&self) -> bool {
+    fn has_final_state(&self) -> bool {
         self.has_stop_signal() && self.state.get().is_some_and(|state| state.lock().is_final)
     }
 
@@ -89,7 +89,7 @@ impl Run {
     }
 
     /// Stores a state for the next run.
-    pub(crate) fn hand_over(&self, value: &impl Serialize) -> Result<(), StateError> {
+    pub(crate) fn store_for_next_run(&self, value: &impl Serialize) -> Result<(), StateError> {
         let slot = self.state.get().ok_or(StateError::NoPort)?;
         let encoded = to_payload(value).map_err(StateError::Encoding).and_then(|bytes| match bytes.len() {
             ..=MAX_STATE => Ok(Bytes::from(bytes)),
@@ -97,7 +97,7 @@ impl Run {
         });
 
         let mut state = slot.lock();
-        state.handed_over = Some(encoded.clone().map_err(|error| error.to_string()));
+        state.for_next_run = Some(encoded.clone().map_err(|error| error.to_string()));
         state.is_final = self.has_stop_signal();
         state.is_used = true;
         encoded.map(drop)
@@ -167,13 +167,13 @@ impl Ticket {
         }
 
         let left = match error.filter(|_| !state.is_final) {
-            None => state.handed_over.take().unwrap_or(Ok(Bytes::new())),
+            None => state.for_next_run.take().unwrap_or(Ok(Bytes::new())),
             Some(error) => {
                 let cause = format!("the run on {} ended without handing over its state ({error})", table.own_id);
                 if state.is_used {
                     table.report_loss(run.shard, &cause);
                 }
-                state.handed_over = None;
+                state.for_next_run = None;
                 Err(cause)
             }
         };

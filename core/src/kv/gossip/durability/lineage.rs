@@ -9,7 +9,7 @@ use prost::Message;
 
 use super::roster::{Roster, Version};
 
-/// Maximum number of disks remembered. A disk that is forgotten is merged, unless it was handed over.
+/// Maximum number of disks remembered. A disk that is forgotten is merged, unless it was passed on.
 const MAX_DISKS: usize = 256;
 
 /// Maximum number of loads remembered.

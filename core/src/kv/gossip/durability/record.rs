@@ -53,7 +53,7 @@ pub struct Record {
     /// Whether the node has left, and enough disks of the saved roster have saved all its changes. Earlier releases
     /// drop this field when they write the record.
     #[prost(bool, tag = "15")]
-    pub(crate) is_handed_over: bool,
+    pub(crate) is_passed_on: bool,
 }
 
 impl Record {

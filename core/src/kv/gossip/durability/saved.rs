@@ -23,8 +23,8 @@ pub(crate) struct Saved {
     /// Whether the disk names other members, and the node has met none since it loaded.
     pub(crate) is_unchecked: bool,
     pub(crate) is_forced: bool,
-    /// The store's mark at which a leaving node has handed over all its changes.
-    pub(crate) handed_over_at: Option<u64>,
+    /// The store's mark at which a leaving node has passed on its disk: others have saved all its changes.
+    pub(crate) passed_on_at: Option<u64>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]

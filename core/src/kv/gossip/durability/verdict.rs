@@ -20,7 +20,7 @@ pub(crate) struct Evidence<'a> {
     /// The live durable members including this node, under their current ids and those on their disks.
     pub(crate) present: Vec<u32>,
     /// Whether the node has left in order, and the disks that took over its changes are alive.
-    pub(crate) is_handed_over: bool,
+    pub(crate) is_passed_on: bool,
     /// Whether a response is still expected.
     pub(crate) has_silent: bool,
     /// Whether a member of a release without disks is alive. It counts as caught up.
@@ -90,7 +90,7 @@ impl Evidence<'_> {
             return Verdict::Merge;
         }
 
-        if is_outdated && (self.is_handed_over || record.is_covered_by(self.lineage)) {
+        if is_outdated && (self.is_passed_on || record.is_covered_by(self.lineage)) {
             return Verdict::Replace(Reason::Superseded);
         }
         if self.has_silent || unloaded.clone().any(|disk| disk.time.is_none()) {

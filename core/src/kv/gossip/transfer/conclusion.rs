@@ -162,8 +162,8 @@ impl Replica {
 
         self.record_check(disk);
         let is_announced = is_stable && round.effort >= Effort::Announce;
-        if is_announced && round.effort == Effort::HandOver && is_taken_over(&roster, meeting) {
-            self.saved.handed_over_at = round.mark;
+        if is_announced && round.effort == Effort::PassOn && is_taken_over(&roster, meeting) {
+            self.saved.passed_on_at = round.mark;
         }
         let has_news = round.effort >= Effort::Announce || meeting.peers.iter().any(|peer| peer.is_unchecked);
         if has_news && !is_announced && self.roster().is_some() { Next::Announce } else { Next::Done }

@@ -133,8 +133,8 @@ impl Transfers {
         if let Some(key) = &key {
             store.contents.encoded_slot(key);
         }
-        // A disk that is being handed over must not become the only one with a change.
-        if store.merge_acked_pair(now, pair, &peer, Some(self.name.clone())) && !self.review.is_handing_over {
+        // A disk that is being passed on must not become the only one with a change.
+        if store.merge_acked_pair(now, pair, &peer, Some(self.name.clone())) && !self.review.is_passing_on {
             self.add_waiter(now, store, Waiter::new(store, key, Some(peer), id));
         }
     }
@@ -147,7 +147,7 @@ impl Transfers {
                 let Some(replica) = replica.filter(|replica| !replica.saved.is_pending()) else { return };
                 // The disk now answers for this change, even if the node is leaving or has not flipped yet.
                 replica.saved.record.was_primary = true;
-                if !self.review.is_handing_over {
+                if !self.review.is_passing_on {
                     store.contents.journal(|journal| journal.advance(now));
                 }
             }

@@ -146,7 +146,7 @@ pub(super) struct Replica {
     /// A live member that this node went on without.
     pub(super) unreachable: Option<NodeName>,
     /// Whether this node is leaving, and no remaining member is known to have its keys yet.
-    pub(super) hands_over: bool,
+    pub(super) is_offloading: bool,
     /// Whether this node is leaving, and its peers need none of its broadcasts.
     pub(super) is_shared: bool,
     /// The last successful round of this process.
@@ -181,7 +181,7 @@ impl Replica {
             expected: None,
             too_large: None,
             unreachable: None,
-            hands_over: false,
+            is_offloading: false,
             is_shared: false,
             check: None,
             may_be_missed: false,
@@ -204,15 +204,15 @@ impl Replica {
 
     /// Returns `true` if the replica has work that depends on time.
     pub(super) fn is_busy(&self) -> bool {
-        self.standing == Standing::CatchingUp || self.hands_over || self.pass.is_some() || self.repair_with.is_some()
+        self.standing == Standing::CatchingUp || self.is_offloading || self.pass.is_some() || self.repair_with.is_some()
     }
 
     /// Updates the standing, and returns the next transfers.
     pub(super) fn decide(&mut self, view: View<'_>) -> Needs {
         if self.pass.is_some() || self.too_large.is_some() {
             Needs::default()
-        } else if self.hands_over {
-            self.hand_over(view)
+        } else if self.is_offloading {
+            self.offload(view)
         } else if let Some(needs) = self.await_disk(view) {
             needs
         } else if let Some(peer) = self.repair_with.clone() {
@@ -279,7 +279,7 @@ impl Replica {
         let local = store.summary(&self.scope);
         let has_more = (summary.standing() == Standing::Source || report.has_loaded) && summary.keys > local.keys;
         let will_have_more = local.keys == 0 && report.unloaded.as_ref().is_some_and(|disk| disk.time.is_some());
-        if (has_more || will_have_more) && !self.hands_over {
+        if (has_more || will_have_more) && !self.is_offloading {
             self.resume_catching_up(now.mono);
         }
 

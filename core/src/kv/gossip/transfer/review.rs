@@ -40,7 +40,7 @@ pub enum Purpose {
     Export,
     /// To make the live members the roster, even if they are too few.
     AcceptLoss,
-    /// To take this node out of the roster, and to hand over its disk. Call [`Transfers::leave`] first.
+    /// To take this node out of the roster, and to pass on its disk. Call [`Transfers::leave`] first.
     Leave,
 }
 
@@ -87,8 +87,8 @@ pub(super) struct Review {
     wake_at: Option<Instant>,
     /// Whether the store had values at the last step.
     pub(super) had_values: bool,
-    /// Whether this node is leaving, and has begun to hand over its disk.
-    pub(super) is_handing_over: bool,
+    /// Whether this node is leaving, and has begun to pass on its disk.
+    pub(super) is_passing_on: bool,
 }
 
 impl Review {
@@ -171,8 +171,8 @@ impl Transfers {
         review.rounds = 0;
         review.serving = std::mem::take(&mut review.waiting);
         let is_bystander = store.contents.lock().fleet.current.is_bystander;
-        let can_hand_over = !is_bystander && self.replicas.values().any(|replica| replica.is_counted(store));
-        if !can_hand_over && review.serving.iter().all(|order| order.purpose == Purpose::Leave) {
+        let can_pass_on = !is_bystander && self.replicas.values().any(|replica| replica.is_counted(store));
+        if !can_pass_on && review.serving.iter().all(|order| order.purpose == Purpose::Leave) {
             review.unreached = None;
             self.end_review(BTreeSet::new());
             return false;
@@ -208,14 +208,14 @@ impl Transfers {
         let is_leave = self.review.serves(Purpose::Leave) && round.effort > Effort::Fetch && !round.scopes.is_empty();
         let next = self.conclude(now, store, round, is_last);
         // The first round has brought the deletes that make a node repeat its writes, so a leave needs a second.
-        let must_hand_over = is_leave && round.effort != Effort::HandOver;
-        if is_last || (next == Next::Done && !must_hand_over) {
+        let must_pass_on = is_leave && round.effort != Effort::PassOn;
+        if is_last || (next == Next::Done && !must_pass_on) {
             let is_served = |scope: &&Scope| self.replicas.get(*scope).is_some_and(Replica::is_served);
             let scopes = round.scopes.keys().filter(is_served).cloned().collect();
             self.end_review(scopes);
         } else if is_leave {
-            self.review.is_handing_over = true;
-            self.begin_round(store, Effort::HandOver);
+            self.review.is_passing_on = true;
+            self.begin_round(store, Effort::PassOn);
         } else {
             self.begin_round(store, if next == Next::Announce { Effort::Announce } else { round.effort });
         }

@@ -36,7 +36,7 @@ pub struct ScopeStatus {
 impl Replica {
     pub(super) fn status(&self, view: View<'_>, older: Option<&OlderFetch>) -> ScopeStatus {
         if self.standing != Standing::CatchingUp {
-            let delays_leave = self.hands_over.then(|| self.leave_risk());
+            let delays_leave = self.is_offloading.then(|| self.leave_risk());
             let incomplete = self.doubt(view);
             return ScopeStatus { incomplete, delays_leave, is_shared: self.is_shared, ..ScopeStatus::default() };
         }

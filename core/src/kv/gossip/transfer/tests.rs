@@ -34,7 +34,7 @@ fn add_half(fleet: &mut Fleet) -> usize {
     member
 }
 
-/// Runs until a member that leaves has handed over its keys.
+/// Runs until a member that leaves has offloaded its keys.
 fn leave(fleet: &mut Fleet, at: usize) {
     let member = &mut fleet.members[at];
     member.transfers.leave(fleet.now, &member.store);
@@ -225,7 +225,7 @@ fn a_leave_waits_for_a_member_that_it_cannot_connect_to() {
 }
 
 #[test]
-fn a_leave_hands_over_keys_that_both_sides_have_changed() {
+fn a_leave_offloads_keys_that_both_sides_have_changed() {
     let mut fleet = sources(1, 2);
     (0..2).for_each(|member| fleet.fill(member, "app/both", 3, 20));
     leave(&mut fleet, 0);

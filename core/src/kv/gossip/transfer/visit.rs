@@ -32,7 +32,7 @@ pub(super) enum Effort {
     /// Also delivers the roster.
     Announce,
     /// Also waits until the peer has saved both.
-    HandOver,
+    PassOn,
 }
 
 /// A peer's part in the round of one scope.
@@ -145,7 +145,7 @@ impl Visit {
             return pass.next_request(now, store, scope);
         } else {
             header.deliveries.clone_from(&self.batch.deliveries);
-            header.must_save = self.effort == Effort::HandOver;
+            header.must_save = self.effort == Effort::PassOn;
         }
         Some(Envelope { header, pairs: Bytes::new() })
     }

@@ -8,9 +8,9 @@ use smallvec::SmallVec;
 
 use super::go_random::GoRandom;
 use crate::ring::desc::InstanceState;
+use crate::ring::lookup::instance_table::InstanceTable;
 use crate::ring::lookup::placement::Placement;
 use crate::ring::lookup::ring_instance::RingInstance;
-use crate::ring::lookup::roster::Roster;
 use crate::ring::lookup::topology::Topology;
 
 /// Precomputed zone data, so that selecting a shard visits few instances.
@@ -42,7 +42,7 @@ struct Zone {
 #[derive(Clone, Copy)]
 pub(super) struct RingView<'a> {
     pub(super) zones: &'a Zones,
-    pub(super) roster: &'a Roster,
+    pub(super) table: &'a InstanceTable,
     pub(super) topology: &'a Topology,
 }
 
@@ -56,18 +56,18 @@ pub(super) struct Selection {
 }
 
 impl Zones {
-    pub(super) fn of(roster: &Roster, topology: &Topology, zone_awareness: bool) -> Self {
+    pub(super) fn of(table: &InstanceTable, topology: &Topology, zone_awareness: bool) -> Self {
         let is_cortex = topology.placement() == Placement::Cortex;
         let mut found = Self {
             zones: Vec::new(),
-            zone_of: vec![0; roster.numbers()],
+            zone_of: vec![0; table.numbers()],
             read_only: Vec::new(),
             oldest: 0,
             is_cortex,
             largest_partial: 0,
         };
         let nowhere = Arc::default();
-        for (number, one) in roster.numbered() {
+        for (number, one) in table.numbered() {
             let name = if zone_awareness { &one.zone } else { &nowhere };
             let place = found.zones.iter().position(|zone| zone.name == *name).unwrap_or_else(|| {
                 found.zones.push(Zone { name: name.clone(), instances: 0, owners: 0 });
@@ -80,10 +80,10 @@ impl Zones {
                 found.read_only.push(number);
             }
         }
-        found.oldest = roster.instances().iter().map(|one| one.registered_timestamp).min().unwrap_or(0);
+        found.oldest = table.instances().iter().map(|one| one.registered_timestamp).min().unwrap_or(0);
         let largest_zone = found.zones.iter().map(|zone| zone.instances).max().unwrap_or(0);
         found.largest_partial = match is_cortex {
-            true => roster.instances().len().saturating_sub(1),
+            true => table.instances().len().saturating_sub(1),
             false => largest_zone.saturating_sub(1) * found.zones.len(),
         };
         found
@@ -124,10 +124,10 @@ impl RingView<'_> {
     /// Selects a shard of `size` instances, or all for 0. With `since` (Unix seconds), also includes every instance
     /// that has been a member since then.
     pub(super) fn select(&self, tenant: &str, size: usize, since: Option<i64>) -> Selection {
-        let everybody = self.roster.instances().len();
+        let everybody = self.table.instances().len();
         let mut shard = Selector::new(*self, since);
         if !self.zones.is_cortex && since.is_some_and(|since| self.zones.oldest > 0 && self.zones.oldest >= since) {
-            shard.members.extend(self.roster.numbered().map(|(number, _)| number));
+            shard.members.extend(self.table.numbered().map(|(number, _)| number));
         } else {
             let in_each = size.div_ceil(self.zones.zones.len().max(1));
             for (place, zone) in (0..).zip(&self.zones.zones) {
@@ -140,11 +140,11 @@ impl RingView<'_> {
         }
         let dates = |one: &RingInstance| [one.registered_timestamp, one.read_only_updated_timestamp];
         let until = since.map_or(i64::MAX, |since| {
-            let dates = shard.members.iter().flat_map(|number| dates(self.roster.at(*number)));
+            let dates = shard.members.iter().flat_map(|number| dates(self.table.at(*number)));
             dates.filter(|date| *date >= since).min().unwrap_or(i64::MAX)
         });
         let mut members = shard.members;
-        members.sort_unstable_by_key(|number| self.roster.place_of(*number));
+        members.sort_unstable_by_key(|number| self.table.place_of(*number));
         Selection { members: (members.len() < everybody).then(|| members.into_boxed_slice()), until }
     }
 }
@@ -160,7 +160,7 @@ struct Selector<'a> {
 
 impl<'a> Selector<'a> {
     fn new(circle: RingView<'a>, since: Option<i64>) -> Self {
-        let chosen = SmallVec::from_elem(0, circle.roster.numbers().div_ceil(64));
+        let chosen = SmallVec::from_elem(0, circle.table.numbers().div_ceil(64));
         Self { circle, since, members: Vec::new(), chosen }
     }
 
@@ -170,7 +170,7 @@ impl<'a> Selector<'a> {
 
     /// Adds all eligible instances of a zone. This is the only way that instances without tokens are selected.
     fn take_all(&mut self, zone: u32) {
-        for (number, one) in self.circle.roster.numbered() {
+        for (number, one) in self.circle.table.numbered() {
             if self.is_in(zone, number) && is_eligible(one, self.since) {
                 self.members.push(number);
             }
@@ -185,7 +185,7 @@ impl<'a> Selector<'a> {
         let is_out = |number: &&u32| {
             self.is_in(zone, **number)
                 && topology.is_owner(**number)
-                && !is_eligible(self.circle.roster.at(**number), self.since)
+                && !is_eligible(self.circle.table.at(**number), self.since)
         };
         // Count the candidates, to avoid scanning the whole ring once none is left.
         let mut left = zones.zones[zone as usize].owners - zones.read_only.iter().filter(is_out).count();
@@ -202,7 +202,7 @@ impl<'a> Selector<'a> {
                 if !self.is_in(zone, number) || self.chosen[word] & bit != 0 {
                     continue;
                 }
-                let one = self.circle.roster.at(number);
+                let one = self.circle.table.at(number);
                 if is_eligible(one, self.since) {
                     self.chosen[word] |= bit;
                     self.members.push(number);

@@ -160,10 +160,10 @@ fn shard_lookups_match_a_ring_of_only_the_shard_members() {
 fn shards_are_cached_and_the_full_shard_is_shared_across_tenants() {
     let desc = ring(&mut SmallRng::seed_from_u64(8), 12);
     let options = RingOptions::default();
-    let roster = Roster::of(&desc, &options, &Roster::default());
-    let topology = Topology::build(&roster, &options, Placement::Dskit, None);
+    let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
+    let topology = Topology::build(&table, &options, Placement::Dskit, None);
     for shards in [ShardCache::new(1), without_resident_shards()] {
-        let get = |tenant, size, lookback| shards.get(Request { tenant, size, lookback }, false, &roster, &topology);
+        let get = |tenant, size, lookback| shards.get(Request { tenant, size, lookback }, false, &table, &topology);
         let same = |one: CachedShard, other: CachedShard| std::ptr::eq(shards.members(&one), shards.members(&other));
         let hour = |now| Some((at(3600), now - 3600));
         assert!(same(get("a", 3, None), get("a", 3, None)));
@@ -186,9 +186,9 @@ fn without_resident_shards() -> ShardCache {
 fn both_cache_levels_return_each_tenants_own_shard() {
     let desc = ring(&mut SmallRng::seed_from_u64(9), 30);
     let options = RingOptions::default();
-    let roster = Roster::of(&desc, &options, &Roster::default());
-    let topology = Topology::build(&roster, &options, Placement::Dskit, None);
-    let ring = RingView { zones: &Zones::of(&roster, &topology, false), roster: &roster, topology: &topology };
+    let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
+    let topology = Topology::build(&table, &options, Placement::Dskit, None);
+    let ring = RingView { zones: &Zones::of(&table, &topology, false), table: &table, topology: &topology };
     let shards = ShardCache::new(2);
     // More tenants than slots, with names of every length up to 45 bytes.
     let tenants: Vec<String> = (0..10_000).map(|number| format!("{}{number}", "t".repeat(number % 42))).collect();
@@ -196,7 +196,7 @@ fn both_cache_levels_return_each_tenants_own_shard() {
         let mut resident = 0;
         for (number, tenant) in tenants.iter().enumerate() {
             let size = 2 + number % 3;
-            let shard = shards.get(Request::new(tenant, size), false, &roster, &topology);
+            let shard = shards.get(Request::new(tenant, size), false, &table, &topology);
             assert_eq!(shards.members(&shard).members, ring.select(tenant, size, None).members, "{tenant}");
             resident += usize::from(matches!(shard, CachedShard::Resident(_)));
         }
@@ -211,11 +211,11 @@ fn expired_lookback_shards_do_not_accumulate() {
     for number in 0..20 {
         desc.instances.get_mut(format!("n{number:03}").as_str()).unwrap().registered_timestamp = NOW + number;
     }
-    let roster = Roster::of(&desc, &options, &Roster::default());
-    let topology = Topology::build(&roster, &options, Placement::Dskit, None);
-    let ring = RingView { zones: &Zones::of(&roster, &topology, false), roster: &roster, topology: &topology };
+    let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
+    let topology = Topology::build(&table, &options, Placement::Dskit, None);
+    let ring = RingView { zones: &Zones::of(&table, &topology, false), table: &table, topology: &topology };
     let shards = ShardCache::new(3);
-    let get = |lookback| shards.get(Request { tenant: "a", size: 6, lookback }, false, &roster, &topology);
+    let get = |lookback| shards.get(Request { tenant: "a", size: 6, lookback }, false, &table, &topology);
     // The registrations leave a fixed period one by one, while a second period differs in every request.
     for step in 0..=20 {
         for lookback in [3600, 7200 + step] {
@@ -233,13 +233,13 @@ fn expired_lookback_shards_do_not_accumulate() {
 fn a_busy_shard_is_indexed_if_memory_allows() {
     let desc = ring(&mut SmallRng::seed_from_u64(8), 12);
     let options = RingOptions::default();
-    let roster = Roster::of(&desc, &options, &Roster::default());
-    let topology = Topology::build(&roster, &options, Placement::Dskit, None);
+    let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
+    let topology = Topology::build(&table, &options, Placement::Dskit, None);
     let shards = ShardCache::new(1);
     let is_indexed_after = |tenant, lookups| {
-        let shard = shards.get(Request::new(tenant, 3), false, &roster, &topology);
+        let shard = shards.get(Request::new(tenant, 3), false, &table, &topology);
         let part = shards.members(&shard);
-        (0..lookups).for_each(|_| assert_eq!(shards.topology(part, &roster, &options, &topology).tokens(), 96));
+        (0..lookups).for_each(|_| assert_eq!(shards.topology(part, &table, &options, &topology).tokens(), 96));
         part.indexed().is_some()
     };
     assert!(!is_indexed_after("a", 96 / TOKENS_PER_WALK));
@@ -310,11 +310,11 @@ fn entry(bytes: usize, size: usize) -> Entry {
 fn unused_shards_are_evicted_when_topologies_exceed_the_memory_limit() {
     let desc = ring(&mut SmallRng::seed_from_u64(8), 12);
     let options = RingOptions::default();
-    let roster = Roster::of(&desc, &options, &Roster::default());
-    let topology = Topology::build(&roster, &options, Placement::Dskit, None);
+    let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
+    let topology = Topology::build(&table, &options, Placement::Dskit, None);
     let shards = without_resident_shards();
-    let shard = |tenant| shards.get(Request { tenant, size: 3, lookback: None }, false, &roster, &topology);
-    let tokens = shards.topology(shards.members(&shard("a")), &roster, &options, &topology).tokens();
+    let shard = |tenant| shards.get(Request { tenant, size: 3, lookback: None }, false, &table, &topology);
+    let tokens = shards.topology(shards.members(&shard("a")), &table, &options, &topology).tokens();
     assert_eq!(
         (tokens, shards.topology_bytes.load(Ordering::Relaxed)),
         (96, 96 * BYTES_PER_TOKEN + 12 * BYTES_PER_INSTANCE)

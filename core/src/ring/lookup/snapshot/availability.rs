@@ -40,7 +40,7 @@ impl Snapshot {
     }
 
     fn address_groups(&self) -> &[Vec<u32>] {
-        self.layout.shared_addresses.get_or_init(|| self.layout.roster.shared_addresses())
+        self.layout.shared_addresses.get_or_init(|| self.layout.table.shared_addresses())
     }
 
     fn compute_availability(&self) -> Availability {

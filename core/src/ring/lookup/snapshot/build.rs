@@ -10,9 +10,9 @@ use super::health::{self, Health, Times};
 use super::{Layout, Snapshot, quorum};
 use crate::ring::desc::{Desc, Instance};
 use crate::ring::health::sightings::{NO_SIGHTINGS, Sightings};
+use crate::ring::lookup::instance_table::{InstanceTable, is_visible, visible_instances};
 use crate::ring::lookup::options::RingOptions;
 use crate::ring::lookup::placement::Placement;
-use crate::ring::lookup::roster::{Roster, is_visible, visible_instances};
 use crate::ring::lookup::shuffle::ShardCache;
 use crate::ring::lookup::topology::Topology;
 use crate::shared_map::Change;
@@ -20,21 +20,21 @@ use crate::shared_map::Change;
 impl Layout {
     /// Builds the indexes, reusing the unchanged parts of `before`.
     fn build(ring: &Desc, options: &RingOptions, placement: Placement, before: Option<&Self>) -> Self {
-        let roster = match before {
-            Some(before) => Roster::of(ring, options, &before.roster),
-            None => Roster::of(ring, options, &Roster::default()),
+        let table = match before {
+            Some(before) => InstanceTable::of(ring, options, &before.table),
+            None => InstanceTable::of(ring, options, &InstanceTable::default()),
         };
         let digest = match options.excluded_zones.is_empty() {
             true => ring.digest(),
             false => visible_instances(ring, options).fold(0, |sum: u128, (id, one)| sum.wrapping_add(one.digest(id))),
         };
         let topology =
-            Topology::build(&roster, options, placement, before.map(|before| (&before.topology, &before.roster)));
+            Topology::build(&table, options, placement, before.map(|before| (&before.topology, &before.table)));
         let replicas = topology.settled(0).len();
         let spare = replicas.checked_sub(quorum(replicas, options));
         Self {
             options: options.clone(),
-            roster,
+            table,
             topology,
             digest,
             spare,
@@ -138,7 +138,7 @@ impl Snapshot {
             let end = end.filter(|end| times.health < *end);
             // Usually all instances were healthy and this one still is, so the lookup by id can be skipped.
             if end.is_none() || !health.are_all_fresh() {
-                let number = self.layout.roster.number_of(id)?;
+                let number = self.layout.table.number_of(id)?;
                 if health.is_fresh(number) != end.is_some() {
                     Arc::make_mut(&mut health).change(number, self.at(number), end.is_some());
                 }
@@ -158,7 +158,7 @@ impl Snapshot {
             visible_instances(ring, &layout.options).map(|(_, instance)| instance.timestamp).collect();
         let timeout = layout.options.heartbeat_timeout;
         let (health, next) =
-            Health::evaluate(&layout.roster, layout.topology.placement(), &timestamps, timeout, times, sightings);
+            Health::evaluate(&layout.table, layout.topology.placement(), &timestamps, timeout, times, sightings);
         Self {
             layout,
             ring: ring.clone(),

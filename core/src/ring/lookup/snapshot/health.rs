@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use super::Availability;
 use crate::ring::health::sightings::Sightings;
+use crate::ring::lookup::instance_table::InstanceTable;
 use crate::ring::lookup::operation::Operation;
 use crate::ring::lookup::placement::Placement;
 use crate::ring::lookup::replication::{RingError, SelectedReplicas};
 use crate::ring::lookup::ring_instance::RingInstance;
-use crate::ring::lookup::roster::Roster;
 use crate::ring::merge::future_timestamps::{Horizon, MAX_CLOCK_SKEW, latest};
 
 /// The times at which heartbeats are evaluated, both since the Unix epoch.
@@ -69,7 +69,7 @@ pub(super) type NextChange = Option<Duration>;
 impl Health {
     /// Evaluates the last heartbeats of all instances, given in id order.
     pub(super) fn evaluate(
-        roster: &Roster,
+        table: &InstanceTable,
         placement: Placement,
         timestamps: &[i64],
         timeout: Duration,
@@ -77,7 +77,7 @@ impl Health {
         sightings: &Sightings,
     ) -> (Self, NextChange) {
         let horizon = Horizon::from_timestamps(timestamps.iter().copied(), times.clock_secs(), MAX_CLOCK_SKEW);
-        let nobody = Bits::new(roster.numbers());
+        let nobody = Bits::new(table.numbers());
         let mut health = Self {
             placement,
             fresh: nobody.clone(),
@@ -92,7 +92,7 @@ impl Health {
         // How far the health clock lags the wall clock.
         let lag = times.clock.saturating_sub(times.health);
         let mut next: NextChange = None;
-        for (place, ((number, instance), timestamp)) in (0_u32..).zip(roster.numbered().zip(timestamps)) {
+        for (place, ((number, instance), timestamp)) in (0_u32..).zip(table.numbered().zip(timestamps)) {
             let change = if horizon.is_ahead(*timestamp) {
                 health.ahead.push(place);
                 health.set(number, instance, false);

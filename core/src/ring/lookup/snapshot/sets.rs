@@ -20,7 +20,7 @@ impl SnapshotRef<Snapshot> {
     /// # Errors
     /// As [`Snapshot::get_all`].
     pub fn into_all(self, op: Operation) -> Result<ReplicationSet, RingError> {
-        let chosen = match self.health.whole(op, || self.choose_all(op, self.layout.roster.numbered())) {
+        let chosen = match self.health.whole(op, || self.choose_all(op, self.layout.table.numbered())) {
             // `from_slice` copies in bulk, whereas `clone` copies element by element.
             Ok(chosen) => SelectedReplicas { members: Members::from_slice(&chosen.members), ..*chosen },
             Err(error) => return Err(error.clone()),

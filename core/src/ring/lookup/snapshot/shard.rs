@@ -73,7 +73,7 @@ impl Snapshot {
     #[inline(always)]
     pub(in crate::ring) fn cached_shard(&self, request: Request<'_>) -> CachedShard {
         let layout = &*self.layout;
-        layout.shards.get(request, layout.options.zone_awareness, &layout.roster, &layout.topology)
+        layout.shards.get(request, layout.options.zone_awareness, &layout.table, &layout.topology)
     }
 
     /// Borrows a shard that this snapshot's [`Snapshot::cached_shard`] returned.
@@ -147,10 +147,10 @@ impl Shard {
     /// Returns `true` if the instance is in the shard.
     #[must_use]
     pub fn contains(&self, id: &str) -> bool {
-        let roster = &self.snapshot.layout.roster;
-        let Some((place, _)) = roster.find(id) else { return false };
+        let table = &self.snapshot.layout.table;
+        let Some((place, _)) = table.find(id) else { return false };
         let members = self.view().part.members.as_ref();
-        members.is_none_or(|members| members.binary_search_by_key(&place, |one| roster.place_of(*one) as usize).is_ok())
+        members.is_none_or(|members| members.binary_search_by_key(&place, |one| table.place_of(*one) as usize).is_ok())
     }
 
     /// Returns the number of instances.
@@ -237,7 +237,7 @@ impl<'a> ShardView<'a> {
     fn number(self, place: usize) -> u32 {
         match &self.part.members {
             Some(members) => members[place],
-            None => self.snapshot.layout.roster.number_at(place),
+            None => self.snapshot.layout.table.number_at(place),
         }
     }
 
@@ -252,7 +252,7 @@ impl<'a> ShardView<'a> {
 
     fn topology(self) -> &'a Topology {
         let layout = &self.snapshot.layout;
-        layout.shards.topology(self.part, &layout.roster, &layout.options, &layout.topology)
+        layout.shards.topology(self.part, &layout.table, &layout.options, &layout.topology)
     }
 }
 

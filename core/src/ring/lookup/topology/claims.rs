@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::ring::desc::InstanceState;
+use crate::ring::lookup::instance_table::InstanceTable;
 use crate::ring::lookup::ring_instance::RingInstance;
-use crate::ring::lookup::roster::Roster;
 use crate::shared_map::{Cursor, SharedMap};
 
 /// All tokens with their owners' numbers. Shares unchanged data with the previous version.
@@ -23,20 +23,20 @@ pub(super) struct Claims {
 const REBUILD_RATIO: usize = 16;
 
 impl Claims {
-    pub(super) fn of(roster: &Roster) -> Self {
+    pub(super) fn of(table: &InstanceTable) -> Self {
         // Each claim packs the token and the claimant's rank: LEAVING instances last, then by index in id order.
-        let mut claims: Vec<u64> = Vec::with_capacity(roster.instances().iter().map(|one| one.tokens.len()).sum());
-        for (place, one) in (0_u64..).zip(roster.instances()) {
+        let mut claims: Vec<u64> = Vec::with_capacity(table.instances().iter().map(|one| one.tokens.len()).sum());
+        for (place, one) in (0_u64..).zip(table.instances()) {
             let rank = u64::from(one.state == InstanceState::Leaving) << 31 | place;
             claims.extend(one.tokens.iter().map(|token| u64::from(*token) << 32 | rank));
         }
         claims.sort_unstable();
-        let numbers: Vec<u32> = roster.numbered().map(|(number, _)| number).collect();
+        let numbers: Vec<u32> = table.numbered().map(|(number, _)| number).collect();
         let number = |claim: &u64| numbers[(*claim & 0x7FFF_FFFF) as usize];
         let token = |claim: &u64| (*claim >> 32) as u32;
         let mut owners = Vec::with_capacity(claims.len());
         let mut contested = Vec::new();
-        let mut owned = vec![0; roster.numbers()];
+        let mut owned = vec![0; table.numbers()];
         for claims in claims.chunk_by(|one, next| token(one) == token(next)) {
             let [first, rest @ ..] = claims else { continue };
             owners.push((token(first), number(first)));
@@ -52,12 +52,12 @@ impl Claims {
 
     /// Updates the claims to match `now`. Returns the sorted tokens whose owner or zone may have changed, or `None` if
     /// rebuilding is cheaper.
-    pub(super) fn update(&mut self, before: &Roster, now: &Roster) -> Option<Vec<u32>> {
+    pub(super) fn update(&mut self, before: &InstanceTable, now: &InstanceTable) -> Option<Vec<u32>> {
         let numbers = before.numbers().max(now.numbers()) as u32;
         let changed = (0..numbers).filter(|number| !has_same_claims(before.get(*number), now.get(*number)));
         let changed: Vec<u32> = changed.collect();
-        let claimed = |roster: &Roster| -> usize {
-            changed.iter().filter_map(|number| roster.get(*number)).map(|one| one.tokens.len()).sum()
+        let claimed = |table: &InstanceTable| -> usize {
+            changed.iter().filter_map(|number| table.get(*number)).map(|one| one.tokens.len()).sum()
         };
         if (claimed(before) + claimed(now)) * REBUILD_RATIO > self.len() {
             return None;
@@ -148,7 +148,7 @@ impl Claims {
     }
 }
 
-/// Returns `true` if a number refers to the same instance in both rosters, with the same tokens, zone and rank.
+/// Returns `true` if a number refers to the same instance in both tables, with the same tokens, zone and rank.
 fn has_same_claims(before: Option<&RingInstance>, now: Option<&RingInstance>) -> bool {
     match (before, now) {
         (Some(before), Some(now)) => is_unchanged(before, now) && now.same_tokens(before),

@@ -350,7 +350,7 @@ impl Fleet {
         };
         let counts = |peer: &usize| self.follows(Rule::CountEmptyMembers) || self.nodes[*peer].disk.keys.has_others;
         let evidence = Evidence {
-            is_handed_over: false,
+            is_passed_on: false,
             window_start: if self.follows(Rule::WaitForMembers) { self.now - WINDOW } else { 0 },
             owner: &Owner::default(),
             lineage: &self.nodes[at].lineage,

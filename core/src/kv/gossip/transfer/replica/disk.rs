@@ -114,7 +114,7 @@ impl Replica {
             lineage,
             peers: peers.collect(),
             present: members.chain(writers).collect(),
-            is_handed_over: self.is_handed_over(view),
+            is_passed_on: self.is_passed_on(view),
             has_silent: view.peers().any(is_silent),
             has_older: view.has_older(),
             is_forced: self.saved.is_forced,
@@ -229,7 +229,7 @@ impl Replica {
         let roster = self.roster_to_save().cloned();
         self.saved.record.lineage = Lineage { roster, ..self.lineage(now, store) };
         let record = &mut self.saved.record;
-        record.is_handed_over = self.saved.handed_over_at == Some(store.contents.mark());
+        record.is_passed_on = self.saved.passed_on_at == Some(store.contents.mark());
         record.owner = disk.owner.clone();
         // The earlier limits stay while the disk has rows that were not loaded.
         record.limits.get_or_insert(Limits::of(&store.config));

@@ -1,4 +1,4 @@
-//! Hands a scope over to a member that stays.
+//! Offloads the keys of a scope to a member that stays.
 
 use std::time::{Duration, Instant};
 
@@ -19,8 +19,8 @@ const NEXT_PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Replica {
     pub(crate) fn leave(&mut self, now: Instant, store: &GossipStore) {
-        self.hands_over = self.standing != Standing::CatchingUp && store.summary(&self.scope).keys > 0;
-        if self.hands_over {
+        self.is_offloading = self.standing != Standing::CatchingUp && store.summary(&self.scope).keys > 0;
+        if self.is_offloading {
             self.progress_at = now;
             self.pass = None;
             self.repair_with = None;
@@ -28,7 +28,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn hand_over(&mut self, view: View<'_>) -> Needs {
+    pub(super) fn offload(&mut self, view: View<'_>) -> Needs {
         let is_successor = |copy: &PeerCopy| copy.is_served() && !copy.summary.leaving;
         let may_respond =
             |peer: &NodeName| !self.copies.contains_key(peer) && view.failed_attempts(peer) < MAX_ATTEMPTS;
@@ -36,7 +36,7 @@ impl Replica {
         let is_safe = self.copies.values().any(|copy| is_successor(copy) && copy.merged);
         let is_serving = self.served_at.is_some_and(|at| view.since(at) < NEXT_PAGE_TIMEOUT);
         if is_safe || (self.awaited().is_none() && !awaits_summary && !is_serving) {
-            self.hands_over = self.exchange.delivery.is_some();
+            self.is_offloading = self.exchange.delivery.is_some();
             self.is_shared = is_safe;
             return Needs::default();
         }

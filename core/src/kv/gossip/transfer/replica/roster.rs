@@ -102,10 +102,10 @@ impl Replica {
         self.roster().filter(|roster| roster.counts_disks()).or(self.saved.record.lineage.roster.as_ref())
     }
 
-    /// Returns `true` if the unloaded disk was handed over, and enough of the disks that have its changes are alive.
-    pub(super) fn is_handed_over(&self, view: View<'_>) -> bool {
+    /// Returns `true` if the unloaded disk was passed on, and enough of the disks that have its changes are alive.
+    pub(super) fn is_passed_on(&self, view: View<'_>) -> bool {
         let record = &self.saved.record;
-        let Some(own) = record.lineage.valid_roster().filter(|_| record.is_handed_over) else { return false };
+        let Some(own) = record.lineage.valid_roster().filter(|_| record.is_passed_on) else { return false };
         let of_peers = self.copies.values().filter_map(|copy| copy.report.lineage.valid_roster());
         let latest = of_peers.fold(own, |one, other| if other.version > one.version { other } else { one });
 

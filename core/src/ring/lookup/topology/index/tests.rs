@@ -6,7 +6,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::ring::lookup::roster::Roster;
+use crate::ring::lookup::instance_table::InstanceTable;
 use crate::ring::lookup::topology::Topology;
 use crate::ring::{Desc, Instance, Placement, RingOptions};
 
@@ -15,7 +15,7 @@ fn options(replication_factor: usize, zone_awareness: bool) -> RingOptions {
 }
 
 /// Instances in three zones, with the tokens of each.
-fn roster_of(tokens: &[Vec<u32>], before: &Roster) -> Roster {
+fn table_of(tokens: &[Vec<u32>], before: &InstanceTable) -> InstanceTable {
     let entry = |(number, tokens): (usize, &Vec<u32>)| -> (Arc<str>, Instance) {
         let zone = ["a", "b", "c"][number % 3].into();
         let mut one = Instance { zone, tokens: tokens.as_slice().into(), ..Instance::default() };
@@ -23,11 +23,11 @@ fn roster_of(tokens: &[Vec<u32>], before: &Roster) -> Roster {
         (format!("i{number}").into(), one)
     };
     let instances = tokens.iter().enumerate().map(entry).collect();
-    Roster::of(&Desc { instances, ..Desc::default() }, &RingOptions::default(), before)
+    InstanceTable::of(&Desc { instances, ..Desc::default() }, &RingOptions::default(), before)
 }
 
 fn ring_of(tokens: &[Vec<u32>], options: &RingOptions) -> Topology {
-    Topology::build(&roster_of(tokens, &Roster::default()), options, Placement::Dskit, None)
+    Topology::build(&table_of(tokens, &InstanceTable::default()), options, Placement::Dskit, None)
 }
 
 fn random(rng: &mut SmallRng, count: usize, below: u32) -> Vec<u32> {
@@ -127,18 +127,18 @@ fn incrementally_built_index_matches_a_token_walk() {
     for (factor, aware) in [(2, false), (3, true), (5, false)] {
         let options = options(factor, aware);
         let mut tokens: Vec<Vec<u32>> = (0..64).map(|_| random(&mut rng, 32, 1 << 31)).collect();
-        let mut roster = roster_of(&tokens, &Roster::default());
-        let mut ring = Topology::build(&roster, &options, Placement::Dskit, None);
+        let mut table = table_of(&tokens, &InstanceTable::default());
+        let mut ring = Topology::build(&table, &options, Placement::Dskit, None);
         for step in 0..10 {
             match step % 2 {
                 0 => tokens.push(random(&mut rng, 32, 1 << 31)),
                 _ => tokens[step].clear(),
             }
-            let now = roster_of(&tokens, &roster);
-            let next = Topology::build(&now, &options, Placement::Dskit, Some((&ring, &roster)));
+            let now = table_of(&tokens, &table);
+            let next = Topology::build(&now, &options, Placement::Dskit, Some((&ring, &table)));
             known(&next, &edges(&next));
             ring = next;
-            roster = now;
+            table = now;
         }
     }
 }

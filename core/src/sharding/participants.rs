@@ -88,7 +88,7 @@ pub(super) enum Agreement {
 
 /// The participants of a table, as one node knows them.
 #[derive(Debug, Default)]
-pub(super) struct Roster {
+pub(super) struct Participants {
     pub(super) members: BTreeMap<Arc<str>, Member>,
     pub(super) ring: RingView,
     /// The ids of the sessions on the board that are known to be revoked.
@@ -100,7 +100,7 @@ pub(super) struct Roster {
     stable: BTreeSet<Arc<str>>,
 }
 
-impl Roster {
+impl Participants {
     pub(super) fn set_board(&mut self, now: Duration, board: Board) {
         for (id, _, claim) in board.changes_since(&self.board) {
             let Some(claim) = claim else {
@@ -226,8 +226,8 @@ impl Roster {
         self.has_half(|member| member.disagrees_since.is_none())
     }
 
-    /// Like [`Roster::has_quorum`], but also counts the members that have sent a claim since they began to disagree.
-    /// Those are in reach, and may merely be slower to notice a failure.
+    /// Like [`Participants::has_quorum`], but also counts the members that have sent a claim since they began to
+    /// disagree. Those are in reach, and may merely be slower to notice a failure.
     pub(super) fn hears_quorum(&self) -> bool {
         self.has_half(|member| member.disagrees_since.is_none_or(|since| member.changed_at > since))
     }

@@ -20,7 +20,7 @@ const RECONNECT_ATTEMPTS: u32 = 3;
 impl System {
     /// Waits until a remaining member has this node's values, and then takes the node out of the rosters. Returns a
     /// description of each prefix at risk.
-    pub(super) async fn hand_over_values(&self, limit: Duration) -> Vec<String> {
+    pub(super) async fn offload_values(&self, limit: Duration) -> Vec<String> {
         let Some(gossip) = &self.gossip else { return Vec::new() };
         let catch_up = &gossip.store.catch_up;
         let is_primary = self.primary_catch_up().is_some();
@@ -28,11 +28,11 @@ impl System {
         if is_primary {
             let _ = timeout(RECONNECT_TIMEOUT.min(limit / 2), self.find_successor(gossip)).await;
         }
-        let handed_over = async {
+        let offloaded = async {
             self.order_transfer(TransferOrder::Leave).await;
-            catch_up.handed_over().await;
+            catch_up.offloaded().await;
         };
-        let _ = timeout_at(begun + limit, handed_over).await;
+        let _ = timeout_at(begun + limit, offloaded).await;
 
         // The members change the roster themselves if this takes too long. The rest of the time is for the other updates.
         let _ = timeout_at(begun + limit * 3 / 4, self.review_rosters(Purpose::Leave)).await;

@@ -75,11 +75,11 @@ fn seen_members<'a>(node: &'a Node, members: &'a Members, fleet: &'a Fleet) -> V
 }
 
 /// Returns a notice about the running nodes whose ring settings are unknown.
-pub(super) fn unchecked_settings(node: &Node, roster: &[ListedNode]) -> Option<Notice> {
+pub(super) fn unchecked_settings(node: &Node, listed: &[ListedNode]) -> Option<Notice> {
     let members = node.members();
     let settings = |one: &ListedNode| Trailer::of(&members.find(one.member.as_ref()?)?.announced)?.ring_settings;
     let is_running = |one: &ListedNode| !one.state.is_faulty() && one.state != NodeState::Unknown;
-    let unchecked = roster.iter().filter(|one| one.id != node.id() && is_running(one) && settings(one).is_none());
+    let unchecked = listed.iter().filter(|one| one.id != node.id() && is_running(one) && settings(one).is_none());
     let ids: Vec<&str> = unchecked.map(|one| one.id.as_str()).collect();
     (!ids.is_empty() && !node.rings().is_empty()).then(|| {
         notices::PLACEMENT_UNCHECKED.with(format!(

@@ -15,7 +15,7 @@ const UNUSED: u32 = u32::MAX;
 
 /// See the module documentation.
 #[derive(Debug, Default)]
-pub(crate) struct Roster {
+pub(crate) struct InstanceTable {
     /// Sorted by id.
     instances: Vec<RingInstance>,
     /// The number of each instance, in the same order.
@@ -24,8 +24,8 @@ pub(crate) struct Roster {
     places: Vec<u32>,
 }
 
-impl Roster {
-    /// Builds the roster of the instances visible with these options. Instances in `before` keep their numbers.
+impl InstanceTable {
+    /// Builds the table of the instances visible with these options. Instances in `before` keep their numbers.
     pub(crate) fn of(ring: &Desc, options: &RingOptions, before: &Self) -> Self {
         let instances: Vec<RingInstance> =
             visible_instances(ring, options).map(|(id, instance)| RingInstance::new(id, instance)).collect();
@@ -114,7 +114,7 @@ impl Roster {
         groups.map(|group| group.iter().map(|(_, number)| *number).collect()).collect()
     }
 
-    /// Returns a roster of only `members`, which must be in id order. They keep their numbers.
+    /// Returns a table of only `members`, which must be in id order. They keep their numbers.
     pub(crate) fn part(&self, members: &[u32]) -> Self {
         let instances = members.iter().map(|number| self.at(*number).clone()).collect();
         let mut places = vec![UNUSED; self.places.len()];
