@@ -8,8 +8,9 @@ use anyhow::Result;
 use crate::client::{Client, VALUE_SIZE, key, scattered_keys};
 use crate::{Options, WORKING_SET};
 
-/// More than in the other parts, to shorten the run.
-const IN_FLIGHT: usize = 400;
+/// More than in the other parts, to shorten the run. The client's pool can open about twice as many connections, and an
+/// agent closes idle ones above 512.
+const IN_FLIGHT: usize = 200;
 
 const MIB: f64 = 1024.0 * 1024.0;
 
