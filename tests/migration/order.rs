@@ -190,6 +190,25 @@ fn a_write_that_follows_a_removal_in_the_only_primary_stays_although_its_clock_i
 }
 
 #[test]
+fn a_write_whose_clock_is_slow_reaches_gossip_although_a_flip_follows() {
+    let fleet = Fleet::start("memberlist", false);
+    for (key, removal) in [("deleted", Change::Delete), ("removed", Change::Remove("a"))] {
+        fleet.change(1, key, Change::Put("a", 1));
+        fleet.cluster.advance(Duration::from_secs(1));
+        fleet.change(1, key, removal);
+        fleet.change(2, key, Change::PutEarlier("a", Duration::from_millis(500)));
+    }
+    fleet.cluster.advance(Duration::from_secs(1));
+    (0..NODES).for_each(|node| fleet.flip(node, "memberlist"));
+    fleet.cluster.advance(Duration::from_secs(15));
+    for node in 0..NODES {
+        for key in ["deleted", "removed"] {
+            assert_eq!(fleet.read(node, key), entries(&[("a", 0)]), "{key} on node {node}");
+        }
+    }
+}
+
+#[test]
 fn old_entries_that_are_written_after_a_delete_stay_while_a_canary_reads_the_new_store() {
     for new in ["memberlist", "new"] {
         let fleet = Fleet::start(new, true);

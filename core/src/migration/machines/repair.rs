@@ -296,7 +296,9 @@ impl Repair {
         let RecordState { known, must_stop, refills, .. } = &shared.durable.record;
         let results = || visit.sides.iter().map(|(_, result)| result.as_ref());
         let limit = results().filter_map(Result::err).min().copied();
-        if limit.is_none() && !visit.is_second && results().flatten().any(|written| written != &**known) {
+        let has_report = known.nodes.get(&shared.config.own).is_some_and(|report| report.since == self.since);
+        let is_complete = has_report && results().flatten().all(|written| written == &**known);
+        if limit.is_none() && !visit.is_second && !is_complete {
             return self.begin_round(shared, visit.requests, true, now);
         }
         let permit = match known.is_stopped() {

@@ -85,6 +85,8 @@ pub enum TaskResult {
     Removed(Value),
     /// The store keeps these entries, so the other one needs them again.
     Kept(Value),
+    /// It is too early to tell whether the store should keep the entries.
+    Undecided,
     /// The key's value, or `None` if the key does not exist.
     Value(Option<Value>),
     /// The keys under the prefix.
@@ -286,8 +288,9 @@ pub enum Task {
         /// The delete.
         removal: Removal,
     },
-    /// Remove entries that the other store lacks. The result is [`TaskResult::Removed`] or [`TaskResult::Kept`] if
-    /// there were any. Fails with [`StoreError::Aborted`] if the other store cannot be read.
+    /// Remove entries that the other store lacks. If there were any, the result is [`TaskResult::Removed`],
+    /// [`TaskResult::Kept`] or [`TaskResult::Undecided`]. Fails with [`StoreError::Aborted`] if the other store cannot
+    /// be read.
     Retract {
         /// The key.
         key: Arc<str>,

@@ -25,6 +25,10 @@
 //! that has failed, and are left alone. Rule 4 is the only one that changes the primary. A slow clock must not cost a
 //! write there while all nodes read that store, so the rule first reads the [record](crate::migration::Record). Unless
 //! the fleet may be split, the write wins instead: the node stamps it after the removal, and mirrors it again.
+//!
+//! Gossip can bring a node's removal before the report of its flip, so a record in gossip cannot rule out a split. The
+//! writer therefore waits for `in_flight`. A removal that was made in gossip has then reached the central store by
+//! rule 1, and a write that is still there wins.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -88,9 +92,19 @@ pub struct Retraction {
     pub change: Value,
     /// Entries that this node has deleted from the same store. Only an import brings these versions back, so they stay.
     pub spared: Option<Value>,
-    /// Whether to keep the entries unless the other store's record shows that the fleet
-    /// [may be split](crate::migration::Record::may_be_split).
-    pub only_if_split: bool,
+    /// Whether to remove the entries, or to let them outlast their removal from the other store.
+    pub removes: Removes,
+}
+
+/// When a [`Retraction`] removes its entries. It keeps them otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Removes {
+    /// In any case.
+    Always,
+    /// If the other store's record shows that the fleet [may be split](crate::migration::Record::may_be_split).
+    IfSplit,
+    /// Never, because any mirrored removal has had the time to arrive.
+    Never,
 }
 
 impl Retraction {

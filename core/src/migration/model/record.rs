@@ -216,6 +216,13 @@ impl RecordUpdate {
         if self.store == StoreKind::Memberlist { stored == 0 && known > GOSSIP_LAG } else { stored < known }
     }
 
+    /// Returns whether the node may have written the report `last` after this update began, as when a flip overtakes a
+    /// slow request. A report from before a restart looks the same if the clock was set back. The next update knows
+    /// that report, and replaces it.
+    fn is_overtaken_by(&self, last: &Report) -> bool {
+        !self.report.has_left() && last.since > self.report.since && self.known.nodes.get(&self.node) != Some(last)
+    }
+
     /// Returns the record to merge into a store that holds `stored`. Must run inside a compare-and-swap, because the
     /// merge erases the signs of a restore.
     #[must_use]
@@ -244,7 +251,7 @@ impl RecordUpdate {
         let is_current = |last: &Report| {
             Report { at: last.at, ..report } == *last && report.at.saturating_sub(last.at) < REPORT_LIFETIME / 3
         };
-        if !last.is_some_and(is_current) {
+        if !last.is_some_and(|last| is_current(last) || self.is_overtaken_by(last)) {
             let at = report.at.max(last.map_or(next.expired_before, |last| last.at.saturating_add(1)));
             let nodes = [(self.node.clone(), Report { at, ..report })].into();
             let expired_before = report.at.saturating_sub(REPORT_LIFETIME);

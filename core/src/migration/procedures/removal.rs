@@ -8,7 +8,7 @@ use super::requests::{orders_mirrored, peek};
 use crate::kv::{CasAction, CasOutcome, StoreError, Value};
 use crate::migration::model::config::side::Side;
 use crate::migration::model::message::TaskResult;
-use crate::migration::model::order::{Removal, Retraction, lacking, rewritten};
+use crate::migration::model::order::{Removal, Removes, Retraction, lacking, rewritten};
 use crate::migration::model::record::Record;
 
 /// Runs [`Task::Remove`](crate::migration::Task::Remove) on the store `side`.
@@ -80,14 +80,20 @@ pub(super) async fn retract(
     let Some(overwrite) = retraction.overwrite(original.as_ref(), &copy.value, host.now()) else {
         return Ok(TaskResult::Done);
     };
-    if retraction.only_if_split && !may_be_split(host, side).await? {
+    let removes = match retraction.removes {
+        Removes::Always => true,
+        Removes::IfSplit if may_be_split(host, side).await? => true,
+        Removes::IfSplit if host.config().is_gossip(side.other()) => return Ok(TaskResult::Undecided),
+        Removes::IfSplit | Removes::Never => false,
+    };
+    if !removes {
         return keep(host, side, key, overwrite.seen, original).await;
     }
     overwrite::run_from(Some(copy), host, side, key, &overwrite).await?;
     Ok(TaskResult::Removed(overwrite.seen))
 }
 
-/// Lets the `entries` of `side`, which all nodes read, outlast their removal from the `other` store's value.
+/// Lets the `entries` of `side` outlast their removal from the `other` store's value.
 async fn keep(
     host: &impl Host,
     side: Side,

@@ -54,6 +54,8 @@ fn run(seed: u64, second: StoreKind, without: Option<OrderRule>) -> Result<(), S
     }
 
     fleet.settle();
+    fleet.wait(PAUSES[1]);
+    fleet.settle();
     for (copy, found) in fleet.copies() {
         if found.clone().unwrap_or_default() != expected || (is_deleted && found.is_some()) {
             return Err(format!("{copy} has {found:?} instead of {expected:?}\n{}", fleet.log()));
@@ -69,6 +71,16 @@ fn the_later_of_two_plain_changes_wins_in_both_stores() {
             run(seed, second, None).unwrap_or_else(|fault| panic!("with {second}, {fault}"));
         }
     }
+}
+
+#[test]
+fn a_removal_wins_although_gossip_brings_it_before_the_report_of_the_flip() {
+    run(672, StoreKind::Memberlist, None).unwrap();
+}
+
+#[test]
+fn a_slow_update_of_the_record_does_not_hide_a_later_flip() {
+    run(5715, StoreKind::Etcd, None).unwrap();
 }
 
 #[test]

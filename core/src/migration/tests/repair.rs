@@ -3,7 +3,7 @@
 use super::super::*;
 use super::rules::Harness;
 use super::stores::Stores;
-use super::world::{millis, mirror, to};
+use super::world::{millis, mirror, secs, to};
 use crate::clock::Now;
 use crate::kv::StoreKind::{Consul, Etcd};
 use crate::kv::{LwwSet, Value};
@@ -173,6 +173,18 @@ fn a_restart_on_the_other_store_counts_as_a_flip() {
     pair.nodes[1] = node("b", pair.nodes[0].now);
     pair.run(10);
     assert!(pair.nodes[0].core.shared.durable.record.stops() > before, "an earlier sweep could resume repair");
+}
+
+#[test]
+fn a_node_that_restarts_with_an_earlier_clock_replaces_its_report() {
+    let mut pair = Pair::new();
+    let earlier = Now { unix: pair.start.unix - secs(60), ..pair.nodes[0].now };
+    pair.nodes[1] = node("b", earlier);
+    pair.run(1);
+    for side in [Side::A, Side::B] {
+        let record = pair.stores[side]["record"].downcast_ref::<Record>().unwrap();
+        assert!(record.nodes["b"].since < pair.start.unix_millis(), "{side:?}: {record:?}");
+    }
 }
 
 #[test]

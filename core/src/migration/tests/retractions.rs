@@ -1,6 +1,6 @@
 //! Tests when a core retracts entries, and how retractions meet flips, restarts and failed stores.
 
-use super::super::order::{rewritten, time_of};
+use super::super::order::{Removes, rewritten, time_of};
 use super::super::*;
 use super::rules::{Harness, key};
 use super::world::{millis, secs, to};
@@ -154,7 +154,8 @@ fn a_write_that_loses_against_an_overlapping_removal_is_checked_wherever_they_me
         node.wait(millis(1));
         let removal = removal(&node);
         meet(&mut node, &written, &removal);
-        let is_check = |task: &Task| matches!(task, Task::Retract { retraction, .. } if retraction.only_if_split);
+        let is_check =
+            |task: &Task| matches!(task, Task::Retract { retraction, .. } if retraction.removes == Removes::IfSplit);
         assert!(node.tasks().iter().any(|(_, side, task)| *side == Side::A && is_check(task)), "meeting {number}");
     }
 }
@@ -173,6 +174,28 @@ fn a_write_that_the_primary_keeps_is_mirrored_again_with_a_later_stamp() {
     node.task_done(started(&node).unwrap(), Ok(TaskResult::Kept(again)));
     let [(_, Side::B, Task::Merge { delta, .. })] = &node.tasks()[..] else { panic!("{:?}", node.out) };
     assert!(removal.join(delta, node.now).unwrap().value.downcast_ref::<LwwSet>().unwrap().contains("member"));
+}
+
+#[test]
+fn an_undecided_write_is_kept_later_and_reaches_gossip_although_the_node_has_flipped() {
+    let mut node = node(StoreKind::Consul, StoreKind::Memberlist);
+    let written = set(&node);
+    node.wait(millis(1));
+    let removal = removal(&node);
+    write(&mut node, &written);
+    node.task_done(node.tasks()[0].0, Ok(TaskResult::Value(Some(removal.clone()))));
+    node.task_done(started(&node).unwrap(), Ok(TaskResult::Undecided));
+    node.runtime(to(StoreKind::Memberlist));
+    assert_eq!(node.view().primary, Side::B);
+    node.wait(secs(9));
+    assert_eq!(started(&node), None);
+
+    node.wait(secs(1));
+    let keeps = |task: &Task| matches!(task, Task::Retract { retraction, .. } if retraction.removes == Removes::Never);
+    assert!(node.tasks().iter().any(|(.., task)| keeps(task)));
+    let again = rewritten(&written, Some(&written), Some(&removal), node.now).unwrap();
+    node.task_done(started(&node).unwrap(), Ok(TaskResult::Kept(again)));
+    assert!(matches!(&node.tasks()[..], [(_, Side::B, Task::Merge { .. })]), "{:?}", node.out);
 }
 
 #[test]
@@ -233,7 +256,7 @@ fn a_remover_retracts_older_versions_from_its_primary_but_not_an_import_of_those
     node.task_done(node.tasks()[0].0, Ok(TaskResult::Done));
 
     let [(_, Side::A, Task::Retract { retraction, .. })] = &node.tasks()[..] else { panic!("{:?}", node.out) };
-    assert!(retraction.only_if_split);
+    assert_eq!(retraction.removes, Removes::IfSplit);
     assert!(retraction.overwrite(None, &older, node.now).is_some());
     assert!(retraction.overwrite(None, &deleted, node.now).is_none());
 }

@@ -15,7 +15,7 @@ use crate::kv::{StoreError, StoreKind, Value};
 use crate::migration::model::config::side::Side;
 use crate::migration::model::message::{Output, Task, TaskId, TaskResult};
 use crate::migration::model::order::{
-    OrderRule, Retraction, lacking, lost_in_merge, period_before, removed_by, time_of, written_since,
+    OrderRule, Removes, Retraction, lacking, lost_in_merge, period_before, removed_by, time_of, written_since,
 };
 use crate::migration::model::queued::Deletion;
 use crate::migration::model::values::{is_membership, live, minus, union, within};
@@ -124,19 +124,21 @@ fn overruled(shared: &mut Shared, side: Side, key: &Arc<str>, at: i64, now: Now,
     }
     let start = period_before(at, shared.config.in_flight).start;
     if let Some(change) = lost().and_then(|entries| written_since(&entries, start, now)) {
-        push(shared, side.other(), key, Retraction { change, spared: None, only_if_split: true }, Ground::Removed, now);
+        let retraction = Retraction { change, spared: None, removes: Removes::IfSplit };
+        push(shared, side.other(), key, retraction, Ground::Removed, now);
     }
 }
 
 /// Applies rule 4 to entries that a delete or a retraction has taken from `side`.
 fn removed(shared: &mut Shared, side: Side, key: &Arc<str>, change: Value, spared: Option<Value>, now: Now) {
     if !is_gossip(shared, Side::A) && !is_gossip(shared, Side::B) {
-        push(shared, side.other(), key, Retraction { change, spared, only_if_split: true }, Ground::Removed, now);
+        let retraction = Retraction { change, spared, removes: Removes::IfSplit };
+        push(shared, side.other(), key, retraction, Ground::Removed, now);
     }
 }
 
 fn queue(shared: &mut Shared, side: Side, key: &Arc<str>, change: Value, ground: Ground, now: Now) {
-    push(shared, side, key, Retraction { change, spared: None, only_if_split: false }, ground, now);
+    push(shared, side, key, Retraction { change, spared: None, removes: Removes::Always }, ground, now);
 }
 
 fn push(shared: &mut Shared, side: Side, key: &Arc<str>, retraction: Retraction, ground: Ground, now: Now) {
@@ -174,7 +176,7 @@ pub(crate) fn step(shared: &mut Shared, now: Now) {
 /// Handles a task's result. Returns `false` if the task is not a retraction.
 pub(crate) fn on_result(shared: &mut Shared, id: TaskId, result: &Result<TaskResult, StoreError>, now: Now) -> bool {
     let finished = |side: Side| Some((side, shared.durable.outbox[side.index()].retractions.finished(id)?));
-    let Some((side, item)) = [Side::A, Side::B].into_iter().find_map(finished) else { return false };
+    let Some((side, mut item)) = [Side::A, Side::B].into_iter().find_map(finished) else { return false };
     let attempts = item.attempts + 1;
     let is_discarded = item.ground == Ground::Discarded;
     let pause = match result {
@@ -185,9 +187,14 @@ pub(crate) fn on_result(shared: &mut Shared, id: TaskId, result: &Result<TaskRes
             removed(shared, side, &item.key, entries.clone(), None, now);
             None
         }
-        Ok(TaskResult::Kept(entries)) if shared.mirrors_to(side.other()) => {
+        // The other store needs them even if a flip has made it the primary meanwhile.
+        Ok(TaskResult::Kept(entries)) if shared.durable.mirror || shared.mirrors_to(side.other()) => {
             mirror(shared, side.other(), &item.key, entries, now);
             None
+        }
+        Ok(TaskResult::Undecided) => {
+            item.retraction.removes = Removes::Never;
+            Some(shared.config.in_flight)
         }
         Ok(_) => None,
         Err(StoreError::Conflict { .. }) => Some(shared.backoff.delay(attempts)),
