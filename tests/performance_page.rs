@@ -87,7 +87,7 @@ fn the_summaries_have_the_headline_figures_of_the_page() {
     for (_, table) in marked(&page, "table") {
         for line in table.lines().filter_map(|line| line.strip_prefix("<!-- headline: ")?.strip_suffix(" -->")) {
             let (name, figure) = line.split_once(" = ").unwrap();
-            let is_shown = table.contains(&format!("| {figure} |")) || table.contains(&format!("| {figure} ("));
+            let is_shown = [" |", " (", ", "].iter().any(|next| table.contains(&format!("| {figure}{next}")));
             assert!(is_shown, "the headline {name} is not in its table");
             headlines.insert(name, rounded(figure));
         }
