@@ -50,47 +50,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// In this seed, an increment reaches the old store without a reply. Its node then flips, and increments again.
-#[test]
-fn an_unanswered_increment_does_not_replace_those_after_the_flip() {
-    check_migration(777);
-}
-
-/// In this seed, the whole fleet crashes twice. The second time, two nodes start empty before the third loads its disk.
-#[test]
-fn an_earlier_load_of_a_disk_does_not_look_outdated_to_nodes_that_started_empty() {
-    check_all_phases(1909);
-}
-
-/// In this seed, a node creates a key while its own delete of the absent key is reading the old store.
-#[test]
-fn a_key_created_during_its_delete_is_the_same_in_both_stores() {
-    check_migration(840);
-}
-
-/// In this seed, a delete discards another node's write, and the fleet flips a few seconds later.
-#[test]
-fn a_discarded_write_leaves_the_new_store_before_the_flip() {
-    check_migration(1625);
-}
-
 /// In this seed, a replica of the new store lags from before the backfill until after the flip.
 #[test]
 fn a_lagging_replica_hides_no_old_value_after_a_flip() {
     check_migration(305);
-}
-
-/// In this seed, the same happens to a `MergeMap`, whose entries have no stamps.
-#[test]
-fn a_delete_removes_an_entry_without_a_stamp_that_only_the_other_store_has() {
-    check_migration(426);
-}
-
-/// In these seeds, a removal finds nothing in the old store just before a write arrives there. In the first, a canary
-/// reads the new store.
-#[test]
-fn a_write_and_a_removal_that_overlap_leave_the_stores_equal() {
-    [354, 368].into_iter().for_each(check_migration);
 }
 
 /// Runs a seed until its migration is complete.
@@ -127,6 +90,38 @@ mod slow {
     #[test]
     fn the_regression_seeds_of_the_migration_pass_the_later_phases_too() {
         [305, 426, 465, 466, 531, 574, 777, 840, 1625, 1861].into_iter().for_each(check_all_phases);
+    }
+
+    /// In this seed, an increment reaches the old store without a reply. Its node then flips, and increments again.
+    #[test]
+    fn an_unanswered_increment_does_not_replace_those_after_the_flip() {
+        check_migration(777);
+    }
+
+    /// In this seed, the whole fleet crashes twice. The second time, two nodes start empty before the third loads its
+    /// disk.
+    #[test]
+    fn an_earlier_load_of_a_disk_does_not_look_outdated_to_nodes_that_started_empty() {
+        check_all_phases(1909);
+    }
+
+    /// In this seed, a node creates a key while its own delete of the absent key is reading the old store.
+    #[test]
+    fn a_key_created_during_its_delete_is_the_same_in_both_stores() {
+        check_migration(840);
+    }
+
+    /// In this seed, a delete discards another node's write, and the fleet flips a few seconds later.
+    #[test]
+    fn a_discarded_write_leaves_the_new_store_before_the_flip() {
+        check_migration(1625);
+    }
+
+    /// In these seeds, a removal finds nothing in the old store just before a write arrives there. In the first, a
+    /// canary reads the new store.
+    #[test]
+    fn a_write_and_a_removal_that_overlap_leave_the_stores_equal() {
+        [354, 368].into_iter().for_each(check_migration);
     }
 
     /// In this seed, a node leaves while a shard is returning to the place that a paused plan gives it.
@@ -182,6 +177,12 @@ mod slow {
     #[test]
     fn a_delete_removes_an_old_entry_that_only_the_other_store_has() {
         check_migration(466);
+    }
+
+    /// In this seed, the same happens to a `MergeMap`, whose entries have no stamps.
+    #[test]
+    fn a_delete_removes_an_entry_without_a_stamp_that_only_the_other_store_has() {
+        check_migration(426);
     }
 
     /// In this seed, the key is deleted again only five seconds after such a race.
