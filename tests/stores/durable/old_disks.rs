@@ -161,3 +161,44 @@ fn an_earlier_power_cut_makes_no_later_restart_look_outdated() {
     fleet.assert_entries(&["kept"]);
     assert_eq!(fleet.findings("disk_"), "");
 }
+
+/// Returns a fleet that was off for a month, and whose node 2 lacks the removals. Nodes 0 and 1 have loaded their disks,
+/// passed their values to a new node with these settings, and left.
+fn after_the_loaders_left(configure: Configure) -> Fleet {
+    let mut fleet = after_missed_removals(MINUTE);
+    fleet.kill(&[0, 1]);
+    fleet.advance(MONTH);
+    fleet.start(&[0, 1]);
+
+    fleet.configure.replace(configure);
+    fleet.cluster.add();
+    fleet.advance(5 * SECOND);
+    fleet.configure.replace(|_, _| ());
+    fleet.cluster.leave(0);
+    fleet.cluster.leave(1);
+    fleet
+}
+
+#[test]
+fn a_new_node_keeps_old_removals_after_the_nodes_that_loaded_them_have_left() {
+    let with_disk: Configure = |_, _| ();
+    let without_disk: Configure = |_, config| config.memberlist.durable = false;
+    for configure in [with_disk, without_disk] {
+        let mut fleet = after_the_loaders_left(configure);
+        fleet.advance(5 * SECOND);
+        fleet.start(&[0, 1]);
+        fleet.start(&[2]);
+        fleet.assert_entries(&["kept"]);
+        assert_eq!(fleet.findings("disk_"), "");
+    }
+}
+
+#[test]
+fn a_new_node_drops_old_removals_when_the_hold_has_ended() {
+    let mut fleet = after_the_loaders_left(|_, _| ());
+    fleet.advance(WINDOW);
+    fleet.start(&[0, 1]);
+    fleet.start(&[2]);
+    fleet.assert_entries(&["kept"]);
+    assert_eq!(fleet.files_set_aside(2).len(), 1);
+}

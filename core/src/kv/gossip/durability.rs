@@ -27,6 +27,7 @@ use std::time::{Duration, Instant};
 
 use self::confirm::Waiter;
 pub use self::findings::DoubtProblem;
+use self::lineage::Lineage;
 pub use self::record::{Owner, Record};
 use self::saved::{Phase, Saved};
 pub use self::status::DiskStatus;
@@ -188,8 +189,18 @@ impl Disk {
 
 /// Returns what remained of the longest hold on expiry when `record` was written.
 fn interrupted_hold(config: &GossipConfig, record: &Record) -> Duration {
-    let of_peers = record.lineage.loads.iter().filter(|load| load.node != record.owner.node);
+    let ends = hold_ends(config, &record.lineage, &record.owner.node, record.time);
+    let of_peers = ends.saturating_sub(record.time).try_into().unwrap_or(0);
+    Duration::from_secs(record.hold_secs.max(of_peers))
+}
+
+/// Returns the Unix time at which the holds for the old disks of other nodes end, as far as `lineage` shows at `time`.
+///
+/// The loads of `node` itself do not count, because those of a node without peers always look old.
+pub(super) fn hold_ends(config: &GossipConfig, lineage: &Lineage, node: &str, time: i64) -> i64 {
+    let latest = time.saturating_add_unsigned(config.max_clock_skew.as_secs());
+    let of_peers = lineage.loads.iter().filter(|load| load.node != node && load.at <= latest);
     let old_loads = of_peers.filter(|load| load.contact.saturating_add(config.batch_secs()) < load.at);
-    let ages = old_loads.map(|load| Duration::from_secs(record.time.saturating_sub(load.at).try_into().unwrap_or(0)));
-    ages.map(|age| EXPIRY_HOLD.saturating_sub(age)).fold(Duration::from_secs(record.hold_secs), Duration::max)
+    let hold = EXPIRY_HOLD.min(config.removal_window);
+    old_loads.map(|load| load.at.saturating_add_unsigned(hold.as_secs())).max().unwrap_or(0)
 }

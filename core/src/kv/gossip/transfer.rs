@@ -327,6 +327,7 @@ impl Transfers {
             replica.note_founders(now, store, &self.peers, &self.name, self.disk.as_ref());
         }
         self.follow_peers(store);
+        self.follow_loads(now, store);
         self.begin_repairs(now.mono, store);
         if self.joined {
             self.continue_older(now, store);

@@ -101,7 +101,7 @@ impl Retention<'_> {
 
     /// Returns the Unix time in seconds before which removals expire.
     pub(super) fn expires_before(&self, now: Now) -> i64 {
-        if self.contents.lock().fleet.holds_expiry() { 0 } else { self.config.window_start(now) }
+        if self.contents.lock().fleet.holds_expiry(now.unix_secs()) { 0 } else { self.config.window_start(now) }
     }
 
     /// Records that removals before `horizon` were dropped, if that shortens the window.
@@ -116,13 +116,14 @@ impl Retention<'_> {
         self.contents.lock().ledger.bytes > self.config.tombstone_budget()
     }
 
-    /// Returns when the next batch of old removals leaves the window, or `None` if there are none.
+    /// Returns when old removals can next expire, or `None` if there are none.
     pub(crate) fn next_expiry(&self, now: Now) -> Option<Instant> {
-        let ledger = &self.contents.lock().ledger;
-        if ledger.tombstones.is_empty() && ledger.deletes.is_empty() {
+        let state = self.contents.lock();
+        if state.ledger.tombstones.is_empty() && state.ledger.deletes.is_empty() {
             return None;
         }
-        let due = self.config.window_start(now) + self.config.batch_secs() + self.config.window_secs();
+        let next_batch = self.config.window_start(now) + self.config.batch_secs() + self.config.window_secs();
+        let due = if now.unix_secs() < state.fleet.hold_ends { state.fleet.hold_ends } else { next_batch };
         Some(now.mono + Duration::from_secs(due.unsigned_abs()).saturating_sub(now.unix))
     }
 }

@@ -56,6 +56,9 @@ pub(crate) struct FleetView {
     pub(crate) announced_horizon: i64,
     /// The result of [`GossipStore::kept_since`] when the fleet last changed.
     pub(crate) kept_since: i64,
+    /// Until when no removal expires, because an old disk was loaded. Unlike [`Fleet::holds_expiry`], this outlasts the
+    /// member with that disk.
+    pub(crate) hold_ends: i64,
     absent: BTreeMap<NodeName, Absence>,
     /// When the last peer failed.
     alone_since: Option<i64>,
@@ -79,8 +82,8 @@ impl FleetView {
         !self.current.lacks_keyless && (annulus_only || !self.current.has_foreign)
     }
 
-    pub(crate) const fn holds_expiry(&self) -> bool {
-        self.current.holds_expiry
+    pub(crate) const fn holds_expiry(&self, unix_secs: i64) -> bool {
+        self.current.holds_expiry || unix_secs < self.hold_ends
     }
 
     /// Returns `true` if a live peer's process started before this time.

@@ -15,7 +15,7 @@ use crate::cold::CollectMap as _;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::durability::confirm::Waiter;
 use crate::kv::gossip::durability::saved::Phase;
-use crate::kv::gossip::durability::{Batch, Disk, DiskStatus, Outcome, Running, Selection, Task, Work};
+use crate::kv::gossip::durability::{Batch, Disk, DiskStatus, Outcome, Running, Selection, Task, Work, hold_ends};
 use crate::kv::gossip::state::legacy_roster::LegacyRoster;
 use crate::kv::gossip::{Contents, GossipStore};
 use crate::kv::pair::read_state;
@@ -155,6 +155,14 @@ impl Transfers {
             None => {}
         }
         disk.waiters.push(waiter);
+    }
+
+    /// Makes the store keep the removals on the old disks that peers have loaded. This needs no disk.
+    pub(super) fn follow_loads(&self, now: Now, store: &GossipStore) {
+        let node = self.disk.as_ref().map_or(self.name.as_str(), |disk| &disk.owner.node);
+        let lineages = self.replicas.values().map(|replica| &replica.exchange.lineage);
+        let ends = lineages.map(|lineage| hold_ends(&store.config, lineage, node, now.unix_secs())).max();
+        store.contents.lock().fleet.hold_ends = ends.unwrap_or(0);
     }
 
     /// Returns the current findings about disks. A node without a disk may report those of its peers.

@@ -86,7 +86,7 @@ impl GossipStore {
             state.sweep_by(Some(now.mono));
         }
 
-        if state.fleet.holds_expiry() && !fleet.holds_expiry {
+        if state.fleet.current.holds_expiry && !fleet.holds_expiry {
             state.sweep_by(Some(now.mono));
         }
         state.fleet.kept_since = self.config.kept_since(now, &state);
