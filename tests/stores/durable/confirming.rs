@@ -48,7 +48,7 @@ fn crashes_of_the_actors_lose_no_confirmed_change() {
 }
 
 /// Removes an entry that the node does not have.
-fn remove_absent(fleet: &Fleet, node: usize, key: &str, entry: &str) {
+pub(super) fn remove_absent(fleet: &Fleet, node: usize, key: &str, entry: &str) {
     let now = fleet.node(node).now();
     fleet.update(node, key, |map| assert_eq!(map.remove(now, entry), None));
 }

@@ -1,5 +1,6 @@
 //! Disks that return after their nodes were off for a long time.
 
+use super::confirming::remove_absent;
 use super::*;
 
 const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -109,6 +110,22 @@ fn a_single_node_starts_by_itself_after_a_month() {
     fleet.start(&[0]);
     fleet.assert_entries(&["kept"]);
     assert_eq!(fleet.findings("disk_"), "");
+}
+
+#[test]
+fn a_prefix_without_a_roster_does_not_wait_for_a_node_that_left_just_before_the_stop() {
+    let mut fleet = Fleet::new(3);
+    // A tombstone without a key reaches the disks, but founds no roster.
+    remove_absent(&fleet, 0, "one", "entry");
+    fleet.advance(2 * SECOND);
+    fleet.cluster.leave(2);
+    fleet.advance(SECOND);
+    fleet.kill(&[0, 1]);
+    fleet.advance(MONTH);
+
+    fleet.start(&[0, 1]);
+    assert_eq!(fleet.findings("catch_up_"), "");
+    fleet.assert_entries(&[]);
 }
 
 #[test]

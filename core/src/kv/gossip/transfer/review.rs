@@ -136,9 +136,7 @@ impl Transfers {
         }
         self.retire_legacy_roster(store);
 
-        let is_unsaved = |replica: &Replica| {
-            replica.saved.id().is_some() && replica.roster_to_save() != replica.saved.record.lineage.roster.as_ref()
-        };
+        let is_unsaved = |replica: &Replica| replica.has_unsaved_members(store);
         if let Some(disk) = self.disk.as_mut().filter(|_| self.replicas.values().any(is_unsaved)) {
             disk.write_soon(now);
         }

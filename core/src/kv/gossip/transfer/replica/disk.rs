@@ -222,6 +222,14 @@ impl Replica {
         store.contents.rewrite(&self.scope);
     }
 
+    /// Returns `true` if the record has an earlier roster or earlier members.
+    pub(crate) fn has_unsaved_members(&self, store: &GossipStore) -> bool {
+        let record = &self.saved.record;
+        let has_new_roster = self.roster_to_save() != record.lineage.roster.as_ref();
+        let has_new_members = self.is_served() && record.has_keys && members_to_await(record, store) != record.members;
+        self.saved.id().is_some() && (has_new_roster || has_new_members)
+    }
+
     /// Returns the record to write with the keys as they are now.
     pub(crate) fn record(&mut self, now: Now, store: &GossipStore, disk: &Disk) -> Record {
         // The first keys of a scope can reach the disk before the next step.
@@ -241,11 +249,7 @@ impl Replica {
 
         // Otherwise, stale keys would look current.
         if self.standing != Standing::CatchingUp {
-            // A member that is leaving has dropped out of the roster, and no later start must wait for it.
-            let counts =
-                |peer: &&Peer| record.lineage.roster.as_ref().is_none_or(|roster| roster.lists(&by_name(peer)));
-            let member = |peer: &Peer| Some(DurableMember { name: peer.name.to_string(), node: peer.durable? });
-            record.members = store.peers.iter().filter(counts).filter_map(member).take(MAX_MEMBERS).collect();
+            record.members = members_to_await(record, store);
             record.time = now.unix_secs();
             record.run = self.run;
         }
@@ -254,4 +258,12 @@ impl Replica {
         }
         record.clone()
     }
+}
+
+/// Returns the peers that a much later start from `record` must wait for. One that is leaving has dropped out of the
+/// roster, and is not among them.
+fn members_to_await(record: &Record, store: &GossipStore) -> Vec<DurableMember> {
+    let counts = |peer: &&Peer| record.lineage.roster.as_ref().is_none_or(|roster| roster.lists(&by_name(peer)));
+    let member = |peer: &Peer| Some(DurableMember { name: peer.name.to_string(), node: peer.durable? });
+    store.peers.iter().filter(counts).filter_map(member).take(MAX_MEMBERS).collect()
 }
