@@ -158,7 +158,7 @@
 //! | lease stores | `docs/reference/leases.md`, `kubernetes/README.md` |
 //! | values on disk, and backups | `docs/durability.md`, `docs/backup.md` |
 //! | migrating to another store | `docs/migration.md` |
-//! | limits | `docs/reference/limits.md`, `docs/reference/older-releases.md` |
+//! | limits | `docs/reference/limits.md` |
 //!
 //! # Crates
 //!
@@ -293,7 +293,6 @@ pub mod embedding {}
 /// [durability-page]: crate#the-manual "docs/durability.md"
 /// [limits-page]: crate#the-manual "docs/reference/limits.md"
 /// [migration-page]: crate#the-manual "docs/migration.md"
-/// [older-releases]: crate#the-manual "docs/reference/older-releases.md"
 /// [seeds]: crate#the-manual "docs/concepts.md"
 /// [the-removal-window]: crate#the-manual "docs/reference/limits.md"
 /// [wait-for-disks]: crate#the-manual "docs/durability.md"
