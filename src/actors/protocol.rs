@@ -326,12 +326,7 @@ pub(crate) struct GuidedSettings(pub(crate) annulus_core::guide::MirrorSettings)
 message!(GuidedSettings => ());
 
 /// Leads the fleet to another stage of a guided migration. Responds once the decision is recorded.
-pub(crate) struct SetGoal {
-    pub(crate) order: GuideOrder,
-    /// Whether to reject orders that skip ahead: sealing before the fleet has flipped, or finishing before it has
-    /// sealed.
-    pub(crate) strict: bool,
-}
+pub(crate) struct SetGoal(pub(crate) GuideOrder);
 message!(SetGoal => Result<(), String>);
 
 /// Runs a full comparison of both stores.

@@ -150,25 +150,12 @@ impl Node {
     /// # Errors
     /// Returns [`GuideError`] if guided migration is disabled, or the order is refused or not answered.
     pub async fn guide_strict(&self, order: GuideOrder) -> Result<(), GuideError> {
-        self.aim(SetGoal { order, strict: true }).await
-    }
-
-    /// Like [`Node::guide_strict`], but accepts [`Stage::Sealed`] and [`Stage::Clean`] at any stage.
-    ///
-    /// # Errors
-    /// As [`Node::guide_strict`].
-    #[deprecated(note = "can flip and seal without a pause in which to roll back; use `guide_strict`")]
-    pub async fn guide(&self, order: GuideOrder) -> Result<(), GuideError> {
-        self.aim(SetGoal { order, strict: false }).await
-    }
-
-    async fn aim(&self, aim: SetGoal) -> Result<(), GuideError> {
         if self.is_observer() {
             let reason = "this node is an observer (node.observer) and cannot lead a migration; use another node";
             return Err(GuideError::Refused(reason.to_owned()));
         }
         let (_, guide) = self.system.guide.as_ref().ok_or(GuideError::Off)?;
-        let answer = ask_once(guide.clone(), aim).await;
+        let answer = ask_once(guide.clone(), SetGoal(order)).await;
         answer.map_err(|_| GuideError::Unanswered)?.map_err(GuideError::Refused)
     }
 }

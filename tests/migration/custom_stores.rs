@@ -141,7 +141,6 @@ mod slow {
     use super::*;
 
     #[test]
-    #[expect(deprecated, reason = "orders the seal without waiting for the flip")]
     fn a_guided_migration_with_a_rollback_keeps_the_owners_and_uses_its_own_record() {
         for stores @ [from, to] in [["redis", "memberlist"], ["redis", "postgres"]] {
             let directory = tempfile::tempdir().unwrap();
@@ -153,10 +152,14 @@ mod slow {
             });
             let mut cluster = builder.start();
             let before = digest(cluster.node(0));
-            for (goal, back, reads) in
-                [(Stage::Flipped, false, to), (Stage::Shadow, true, from), (Stage::Clean, false, to)]
-            {
-                cluster.run(cluster.node(0).guide(GuideOrder { back, ..GuideOrder::to(goal) })).unwrap();
+            for (goal, back, reads) in [
+                (Stage::Flipped, false, to),
+                (Stage::Shadow, true, from),
+                (Stage::Flipped, false, to),
+                (Stage::Sealed, false, to),
+                (Stage::Clean, false, to),
+            ] {
+                cluster.run(cluster.node(0).guide_strict(GuideOrder { back, ..GuideOrder::to(goal) })).unwrap();
                 wait_for(&cluster, 0, goal);
                 cluster.kill(2);
                 cluster.restart(2);

@@ -124,7 +124,6 @@ mod slow {
     use super::*;
 
     #[test]
-    #[expect(deprecated, reason = "orders the seal without waiting for the flip")]
     fn sealed_and_clean_stages_are_reported_with_next_steps_on_every_node() {
         let cluster = guided::fleet(NODES, 2);
         assert!(cluster.nodes().all(|node| node.guided_move().is_none() && node.stage() == Some(Stage::Wired)));
@@ -132,8 +131,10 @@ mod slow {
         wait_for(&cluster, 0, Stage::Shadow);
         // The stage must come from the guided decision. The store configuration alone would give `dual`.
         assert!(cluster.nodes().all(|node| node.stage() == Some(Stage::Shadow) && !node.guided_move().unwrap().over));
+        cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
+        wait_for(&cluster, 0, Stage::Flipped);
         for (stage, left) in [(Stage::Sealed, "annulus migrate finish"), (Stage::Clean, "kv.store: memberlist")] {
-            cluster.run(cluster.node(0).guide(order(stage))).unwrap();
+            cluster.run(cluster.node(0).guide_strict(order(stage))).unwrap();
             wait_for(&cluster, 0, stage);
             let since = cluster.node(0).guided_move().unwrap().since_unix_ms;
             cluster.advance(120 * SECOND);

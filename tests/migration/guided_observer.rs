@@ -38,9 +38,8 @@ fn fleet(customise: impl Fn(&mut Config) + 'static) -> Cluster {
     builder.build_with(move |_, builder| builder.memory_store(memory.clone())).start()
 }
 
-#[expect(deprecated, reason = "orders the seal without waiting for the flip")]
 fn migrate(cluster: &Cluster, stage: Stage) {
-    cluster.run(cluster.node(1).guide(GuideOrder::to(stage))).unwrap();
+    cluster.run(cluster.node(1).guide_strict(GuideOrder::to(stage))).unwrap();
     wait_for(cluster, 1, stage);
     cluster.advance(MINUTE);
 }
@@ -151,6 +150,7 @@ mod slow {
         cluster.restart(OBSERVER);
         cluster.advance(MINUTE);
 
+        migrate(&cluster, Stage::Sealed);
         migrate(&cluster, Stage::Clean);
         assert_eq!(cluster.node(OBSERVER).stage(), Some(Stage::Clean));
         assert_passive(&cluster);

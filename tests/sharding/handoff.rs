@@ -236,7 +236,6 @@ mod slow {
     }
 
     #[test]
-    #[expect(deprecated, reason = "orders the seal without waiting for the flip")]
     fn handoff_works_throughout_a_migration() {
         let cluster = guided::fleet(3, 1);
         let ring = |number: usize| cluster.node(number).rings().remove(0);
@@ -245,7 +244,7 @@ mod slow {
         service.settle(&cluster, &[0, 1, 2]);
         cluster.run(async { drop(tokio::spawn(service.clone().send_requests())) });
         for stage in [Stage::Shadow, Stage::Flipped, Stage::Sealed] {
-            cluster.run(cluster.node(0).guide(GuideOrder::to(stage))).unwrap();
+            cluster.run(cluster.node(0).guide_strict(GuideOrder::to(stage))).unwrap();
             for number in 0..3 {
                 cluster.run(service.table(number).drain()).unwrap();
                 service.table(number).resume();

@@ -222,7 +222,6 @@ pub(crate) fn overrides(world: &mut World) -> Result<&'static [&'static str]> {
 }
 
 /// Gives an order, and repeats it whenever the fleet has stopped short of the goal.
-#[expect(deprecated, reason = "orders the seal without waiting for the flip")]
 pub(crate) fn guide(world: &mut World, mut order: GuideOrder) -> Result<()> {
     if !matches!(order.goal, Stage::Dual | Stage::Clean) {
         order.overrides = overrides(world)?.iter().map(|gate| (gate.to_string(), "checked".into())).collect();
@@ -245,7 +244,7 @@ pub(crate) fn guide(world: &mut World, mut order: GuideOrder) -> Result<()> {
                 bail!("a step of a healthy fleet {reason}");
             }
             let order = order.clone();
-            let answer = world.ask(leader, async move { node.guide(order).await })?;
+            let answer = world.ask(leader, async move { node.guide_strict(order).await })?;
             world.note(format!("node-{leader} answers the order with {answer:?}"));
             next_order = world.now() + 15 * SECOND;
         }

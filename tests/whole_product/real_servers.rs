@@ -61,12 +61,11 @@ impl Run {
         self.audit().await;
     }
 
-    #[expect(deprecated, reason = "orders the seal without waiting for the flip")]
     async fn guide(&mut self, goal: Stage, back: bool) {
         self.oracle.lock().note("", format!("the operator orders {goal}"));
         let leader = self.fleet.nodes[0].clone();
         let end = Instant::now() + 180 * SECOND;
-        leader.guide(GuideOrder { back, ..GuideOrder::to(goal) }).await.unwrap();
+        leader.guide_strict(GuideOrder { back, ..GuideOrder::to(goal) }).await.unwrap();
         loop {
             self.work(3).await;
             let status = leader.guide_status().await.unwrap();
@@ -97,7 +96,9 @@ async fn migrate(old: StoreKind, new: StoreKind) {
     .await;
     run.guide(Stage::Flipped, false).await;
     run.guide(Stage::Shadow, true).await;
-    run.guide(Stage::Clean, false).await;
+    for goal in [Stage::Flipped, Stage::Sealed, Stage::Clean] {
+        run.guide(goal, false).await;
+    }
     match old {
         StoreKind::Consul => consul.stop(),
         _ => etcd.stop(),

@@ -397,7 +397,7 @@ fn parity_and_preflight_of_one_node_exit_1_until_the_stores_are_equal() {
 }
 
 #[tokio::test]
-async fn a_waiting_flip_shows_a_countdown_and_the_node_rejects_a_strict_seal() {
+async fn a_waiting_flip_shows_a_countdown_and_the_node_rejects_a_seal() {
     let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
     let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 1h }}\n"));
     let mut flip = agent.command(&["migrate", "flip"]).stdout(Stdio::piped()).spawn().unwrap();
@@ -412,7 +412,12 @@ async fn a_waiting_flip_shows_a_countdown_and_the_node_rejects_a_strict_seal() {
         .header("accept", "text/html");
     let page = page.send().await.unwrap().text().await.unwrap();
     assert!(page.contains("The step times out in "), "{page}");
-    for (query, status) in [("?strict=true", 409), ("?strict=maybe", 400), ("", 200)] {
+    for (query, status, message) in [
+        ("", 409, "Run `annulus migrate flip` first"),
+        ("?strict=true", 409, "Run `annulus migrate flip` first"),
+        ("?strict=false", 400, "Omit the parameter"),
+        ("?strict=maybe", 400, "neither true nor false"),
+    ] {
         let request = annulus_testkit::http_client()
             .build()
             .unwrap()
@@ -420,6 +425,8 @@ async fn a_waiting_flip_shows_a_countdown_and_the_node_rejects_a_strict_seal() {
         let request = request.header("content-type", "application/json");
         let response = request.body(r#"{"goal": "sealed", "check_only": true}"#).send().await.unwrap();
         assert_eq!(response.status(), status, "{query}");
+        let body = response.text().await.unwrap();
+        assert!(body.contains(message), "{query}: {body}");
     }
 }
 

@@ -89,12 +89,11 @@ impl Scenario {
     }
 
     /// Orders a migration or rollback to `goal` through a node.
-    #[expect(deprecated, reason = "orders the seal without waiting for the flip")]
     fn order(&mut self, node: usize, goal: Stage, canary: BTreeSet<String>) -> Result<(), String> {
         let status = self.cluster.run(self.cluster.node(node).guide_status()).expect("guided migration is enabled");
         let stage = status.epoch.map_or(Stage::Wired, |epoch| epoch.stage);
         let order = GuideOrder { back: goal < stage, reason: "a soak".to_owned(), canary, ..GuideOrder::to(goal) };
-        let answer = self.cluster.run(self.cluster.node(node).guide(order)).map_err(|error| error.to_string());
+        let answer = self.cluster.run(self.cluster.node(node).guide_strict(order)).map_err(|error| error.to_string());
         self.tell(format!("node-{node} is to lead to {goal}: {answer:?}"));
         answer
     }
@@ -222,6 +221,10 @@ fn story(seed: u64) -> usize {
     }
     story.cluster.complete();
     let goal = *[Stage::Wired, Stage::Flipped, Stage::Clean].choose(&mut story.rng).unwrap();
+    if goal == Stage::Clean {
+        story.end_at(Stage::Flipped);
+        story.end_at(Stage::Sealed);
+    }
     story.end_at(goal);
     if goal == Stage::Flipped {
         story.reconcile(0);

@@ -190,19 +190,23 @@ async fn guide_response(node: &Node) -> Result<Response, ApiError> {
 
 pub(crate) async fn lead(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&["strict"])?;
+    // Clients send `strict=true`, because a node of release 0.1.6 is strict only on request.
+    if call.parameter("strict").is_some() && !call.flag("strict")? {
+        return Err(ApiError::bad_request(
+            "strict=false is not supported, because the seal cannot be undone. Omit the parameter, and order flipped, \
+             sealed and clean one after another",
+        ));
+    }
     let order: GuideOrder = serde_json::from_slice(&call.body).map_err(|error| {
         ApiError::bad_request(format!("the body must be JSON such as {{\"goal\": \"dual\"}}: {error}"))
     })?;
-    guided(call.node(), order, call.flag("strict")?).await?;
+    guided(call.node(), order).await?;
     guide_response(call.node()).await
 }
 
-/// Makes this node coordinate the fleet's migration towards the requested stage. For `strict`, see
-/// [`Node::guide_strict`].
-#[expect(deprecated, reason = "the released route is not strict by default")]
-pub(crate) async fn guided(node: &Node, order: GuideOrder, strict: bool) -> Result<(), ApiError> {
-    let ordered = if strict { node.guide_strict(order).await } else { node.guide(order).await };
-    ordered.map_err(|error| match error {
+/// Makes this node coordinate the fleet's migration towards the requested stage.
+pub(crate) async fn guided(node: &Node, order: GuideOrder) -> Result<(), ApiError> {
+    node.guide_strict(order).await.map_err(|error| match error {
         GuideError::Off => guide_disabled_error(node),
         GuideError::Refused(_) if node.is_observer() => ApiError::forbidden(error.to_string()),
         GuideError::Refused(_) => ApiError::new(StatusCode::CONFLICT, error.to_string()),

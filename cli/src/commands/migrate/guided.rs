@@ -142,14 +142,11 @@ impl LeadArgs {
         output: Format,
     ) -> anyhow::Result<ExitCode> {
         let client = target.client()?;
-        let mut strict = false;
         if goal >= Stage::Sealed {
             let status: ApiResponse<GuideResponse> = client.get(PATH).await?;
             let stage = Position::read(&client, &status, goal).await?.stage;
-            // Reject an order that skips a required stage. This is the only such check for dry runs and for nodes of
-            // earlier releases. Newer nodes repeat it when they make the decision.
+            // The node checks this too, but only after the question, and not in a dry run.
             check_sequence(stage, goal).map_err(anyhow::Error::msg)?;
-            strict = status.accepts_strict;
 
             let asks = self.confirms && !self.dry_run && stage < Stage::Sealed;
             // The final report has the warning too, but it comes after the question, and never with `--no-wait`.
@@ -185,7 +182,7 @@ impl LeadArgs {
                 .ok()
                 .context("the time given with --at is in the past; omit --at to start now")?;
             // Validate the order now, while the operator is still at the terminal.
-            send_order(&client, &GuideOrder { check_only: true, ..order.clone() }, strict).await?;
+            send_order(&client, &GuideOrder { check_only: true, ..order.clone() }).await?;
             print_stderr(&format!("annulus: begins in {}", format_duration(Duration::from_secs(wait.as_secs()))));
             tokio::time::sleep(wait).await;
             let gone = "the node stopped responding before the time in --at, so nothing has begun. Repeat this command \
@@ -194,7 +191,7 @@ impl LeadArgs {
             // Membership may have changed during the wait.
             order.canary = first(&client, &selectors).await?;
         }
-        let status = send_order(&client, &order, strict).await?;
+        let status = send_order(&client, &order).await?;
         if self.no_wait {
             output.print(&status, || text(&status, status.store_names()))?;
             return Ok(ExitCode::SUCCESS);
@@ -224,10 +221,9 @@ async fn first(client: &Client, selectors: &[CanarySelector]) -> anyhow::Result<
     Ok(picked)
 }
 
-/// Sends an order. With `strict`, the node rejects it if it skips the flip or the seal.
-async fn send_order(client: &Client, order: &GuideOrder, strict: bool) -> anyhow::Result<ApiResponse<GuideStatus>> {
-    let query = if strict { "?strict=true" } else { "" };
-    client.request(Method::POST, &format!("{PATH}{query}"), Some(serde_json::to_string(order)?)).await
+/// Sends an order. A node of release 0.1.6 needs `strict` to reject one that skips the flip or the seal.
+async fn send_order(client: &Client, order: &GuideOrder) -> anyhow::Result<ApiResponse<GuideStatus>> {
+    client.request(Method::POST, &format!("{PATH}?strict=true"), Some(serde_json::to_string(order)?)).await
 }
 
 /// A command's JSON output, extended with the suggested next commands.
@@ -358,7 +354,7 @@ async fn send_rollback(client: &Client, reason: &str) -> anyhow::Result<Stage> {
     // rollback to a later stage, and the flip would continue.
     let goal = status.epoch.as_ref().map_or(Stage::Shadow, |epoch| epoch.stage.min(Stage::Shadow));
     let reason = format!("the check failed: {reason}");
-    send_order(client, &GuideOrder { back: true, reason, ..GuideOrder::to(goal) }, false).await?;
+    send_order(client, &GuideOrder { back: true, reason, ..GuideOrder::to(goal) }).await?;
     Ok(goal)
 }
 
@@ -443,20 +439,4 @@ pub(crate) async fn plan(client: &Client, goal: Stage, output: Format) -> anyhow
     let stage = Position::read(client, &status, goal).await?.stage;
     let order = GuideOrder { back: goal < stage, ..GuideOrder::to(goal) };
     MigrationPlan::build(client, order, Duration::ZERO).await?.print(output)
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn the_status_of_an_earlier_release_has_no_countdown_and_gets_no_strict_orders() {
-        let fleet = json!({ "nodes": {}, "others": [] });
-        let old = json!({ "node": "a", "epoch": null, "leads": true, "waits": [], "fleet": fleet, "next_steps": [] });
-        let status = serde_json::from_value::<GuideResponse>(old).unwrap();
-        assert_eq!((status.leads, status.countdown, status.accepts_strict), (true, None, false));
-    }
 }

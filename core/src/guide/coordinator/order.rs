@@ -14,8 +14,6 @@ pub struct Order {
     pub goal: Stage,
     /// Whether this is a rollback. The order is rejected if `goal` lies in the other direction.
     pub back: bool,
-    /// Whether to reject an order to seal a fleet that has not flipped, or to finish one that is not sealed.
-    pub strict: bool,
     /// Free text for the migration log.
     pub reason: String,
     /// The nodes that flip before all others.
@@ -83,9 +81,10 @@ impl Coordinator {
     /// [`Proposal::check_start`] succeeds.
     ///
     /// # Errors
-    /// Returns a message if the order names an unknown node or gate, or if its goal cannot be reached.
+    /// Returns a message if the order names an unknown node or gate, if its goal cannot be reached, or if it skips the
+    /// pause after the flip or the seal.
     pub fn propose(&self, order: Order, fleet: &Fleet, status: &MigrationStatus) -> Result<Proposal, String> {
-        let Order { goal, back, strict, reason, canary, soak_ms, overrides, releases } = order;
+        let Order { goal, back, reason, canary, soak_ms, overrides, releases } = order;
         if let Some(reason) = fleet.misnamed(&canary, &overrides) {
             return Err(reason);
         }
@@ -103,10 +102,8 @@ impl Coordinator {
         if running.is_none() && goal != stage && stage.toward(goal).is_none() {
             return Err(format!("the migration cannot go from {stage} to {goal}"));
         }
-        if strict {
-            check_sequence(stage, goal)?;
-            running.map_or(Ok(()), |latest| check_not_rolling_back(latest, goal))?;
-        }
+        check_sequence(stage, goal)?;
+        running.map_or(Ok(()), |latest| check_not_rolling_back(latest, goal))?;
         let canary = Some(canary).filter(|canary| !canary.is_empty());
         let epoch = Epoch { reason, canary, soak_ms, overrides, releases, ..epoch };
         Ok(Proposal { follows, epoch, starts: running.is_none(), check: None })

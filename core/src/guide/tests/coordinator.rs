@@ -47,18 +47,15 @@ fn a_node_that_missed_the_rollback_applies_it_when_the_migration_is_cancelled() 
 }
 
 #[test]
-fn only_a_strict_order_must_not_skip_the_flip_or_the_seal() {
+fn an_order_must_not_skip_the_flip_or_the_seal() {
     for stage in Stage::ALL {
         for goal in Stage::ALL.into_iter().filter(|goal| *goal >= stage) {
-            let accepts = |strict| {
-                let order = Order { strict, ..order(goal) };
-                following(rest(stage, stage)).propose(order, &Fleet::default(), &status_at(stage)).is_ok()
-            };
+            let proposal = following(rest(stage, stage)).propose(order(goal), &Fleet::default(), &status_at(stage));
             let skips = goal >= Stage::Sealed && goal as usize > stage as usize + 1;
-            assert_eq!((accepts(false), accepts(true)), (true, !skips), "{stage} to {goal}");
+            assert_eq!(proposal.is_err(), skips, "{stage} to {goal}");
         }
     }
-    let seal = Order { strict: true, ..order(Stage::Sealed) };
+    let seal = order(Stage::Sealed);
     let rolling_back = following(rest(Stage::Flipped, Stage::Shadow));
     let refused = rolling_back.propose(seal.clone(), &Fleet::default(), &status_at(Stage::Flipped)).unwrap_err();
     assert!(refused.contains("rolling back"), "{refused}");

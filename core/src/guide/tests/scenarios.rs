@@ -33,6 +33,12 @@ fn any(world: &mut World) -> usize {
     world.rng.random_range(0..NODES)
 }
 
+fn order_now(guides: &Shared, world: &mut World, goal: Stage) {
+    let now = world.at;
+    Coordinators::schedule_order(guides, world, now, goal, Vec::new());
+    world.run_until(now + secs(1));
+}
+
 /// Migrates a fleet to `goal` while `harm` injects faults.
 fn run_guided(seed: u64, goal: Stage, fault: Fault, harm: impl FnOnce(&mut World, &Shared)) -> World {
     let mut world = fleet(seed, NODES, fault);
@@ -40,10 +46,16 @@ fn run_guided(seed: u64, goal: Stage, fault: Fault, harm: impl FnOnce(&mut World
     Coordinators::schedule_order(&guides, &mut world, secs(ORDER), Stage::Flipped, Vec::new());
     harm(&mut world, &guides);
     world.run_until(secs(50));
+    // The seal and the finish each need an order of their own, after the previous stage.
+    if goal >= Stage::Sealed {
+        Coordinators::arrive(&guides, &mut world, Stage::Flipped);
+    }
+    if goal == Stage::Clean {
+        order_now(&guides, &mut world, Stage::Sealed);
+        Coordinators::arrive(&guides, &mut world, Stage::Sealed);
+    }
     if goal != Stage::Flipped {
-        let now = world.at;
-        Coordinators::schedule_order(&guides, &mut world, now, goal, Vec::new());
-        world.run_until(now + secs(1));
+        order_now(&guides, &mut world, goal);
     }
     Coordinators::arrive(&guides, &mut world, goal);
     world.settle((Stage::Dual..=Stage::Flipped).contains(&goal));
@@ -260,9 +272,9 @@ fn fleet_flips_when_the_leader_is_killed_at_any_decision() {
 #[test]
 fn fleet_finishes_when_the_leader_is_killed_at_any_seal_or_finish_decision() {
     let all = seeds("leader killed after the flip", |seed| {
-        // After the flip's ten decisions, finishing takes seven more: one for the order, and three for each of the two
-        // steps.
-        run_guided(seed, Stage::Clean, Fault::None, |_, guides| guides.borrow_mut().deadly = Some(11 + seed % 7))
+        // After the flip's ten decisions, the seal and the finish each take four: one for the order, and three for the
+        // step.
+        run_guided(seed, Stage::Clean, Fault::None, |_, guides| guides.borrow_mut().deadly = Some(11 + seed % 8))
     });
     assert_eq!(all.count("leader killed over a decision"), all.runs, "{all:?}");
 }

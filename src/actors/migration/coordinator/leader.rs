@@ -22,13 +22,13 @@ const ACK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sets the fleet's goal and makes this node the leader. Returns the decision chain including the new decision.
-pub(super) async fn begin(shared: Arc<GuideShared>, SetGoal { order, strict }: SetGoal) -> Result<Chain, String> {
+pub(super) async fn begin(shared: Arc<GuideShared>, SetGoal(order): SetGoal) -> Result<Chain, String> {
     let _turn = shared.turn.lock().await;
     shared.merge_stored_decisions(if order.back { ROLLBACK_TIMEOUT } else { STORE_TIMEOUT }).await;
     let mut fleet = shared.fleet().await;
     let GuideOrder { goal, back, reason, canary, soak_ms, overrides, releases, check_only } = order;
     let soak_ms = soak_ms.unwrap_or(GuideOrder::SOAK_MS);
-    let order = Order { goal, back, strict, reason, canary, soak_ms, overrides, releases };
+    let order = Order { goal, back, reason, canary, soak_ms, overrides, releases };
     let proposal = shared.state.lock().propose(order, &fleet, &shared.mirror.status.load())?;
     for poll in 0.. {
         match proposal.check_start(&fleet) {

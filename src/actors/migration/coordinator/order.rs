@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GuideOrder {
-    /// The target stage. The fleet passes through all stages on the way. That includes the seal, after which no
-    /// rollback is possible; see [`Node::guide_strict`](crate::Node::guide_strict).
+    /// The target stage. The fleet passes through all stages on the way. The seal and the finish each need an
+    /// order of their own; see [`Node::guide_strict`](crate::Node::guide_strict).
     pub goal: Stage,
     /// Whether this is a rollback to an earlier stage. The order is rejected if `goal` lies in the other direction.
     #[serde(default)]

@@ -266,6 +266,6 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
     }
     let soak_ms = soak.map(|soak| soak.as_millis() as u64);
     let order = GuideOrder { back: goal < stage, reason, canary, soak_ms, ..GuideOrder::to(goal) };
-    migration::guided(call.node(), order, true).await?;
+    migration::guided(call.node(), order).await?;
     see_other(&format!("?done={}", encode(&format!("The fleet is moving to {goal}."))))
 }
