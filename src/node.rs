@@ -425,13 +425,7 @@ impl Node {
     /// Returns [`UnknownActor`], which lists the valid names, if no actor has this name.
     pub fn drill(&self, actor: &str, fault: Fault) -> Result<(), UnknownActor> {
         let drills = self.system.drills.lock();
-        let current = match actor.split_once('/') {
-            // Also accept the old actor names from release 47145ca.
-            Some(("ring-keeper", ring)) => format!("ring-watcher/{ring}"),
-            Some(("shadow-keeper", ring)) => format!("shadow-watcher/{ring}"),
-            _ => actor.to_owned(),
-        };
-        match drills.iter().find(|(name, _)| *name == current) {
+        match drills.iter().find(|(name, _)| name == actor) {
             Some((_, fail)) => {
                 fail(fault);
                 Ok(())

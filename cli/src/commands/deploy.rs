@@ -24,9 +24,6 @@ const SELECTOR: &str = "{job=~";
 const JOB: &str = r#"{job=~"annulus""#;
 /// The labels that identify a fleet.
 const FLEET: &str = "cluster, namespace, job";
-/// The default of `--runbooks`, kept from an earlier release. No page exists at this URL. The value only marks that
-/// alerts should link to the runbooks that the nodes serve.
-const NODE_RUNBOOKS: &str = "https://docs.rs/annulus/latest/annulus/runbooks/index.html";
 /// Metrics that Prometheus generates itself.
 const BUILTIN_METRICS: [&str; 2] = ["ALERTS", "up"];
 
@@ -93,8 +90,8 @@ pub(crate) struct Rules {
 
     /// URL of your own copy of the runbooks page. `#` and the alert's name in lower case are appended to it. By default,
     /// alerts link to the runbooks that nodes serve at `http://INSTANCE/explain`.
-    #[arg(long, default_value = NODE_RUNBOOKS, hide_default_value = true, value_name = "URL", value_parser = one_word)]
-    runbooks: String,
+    #[arg(long, value_name = "URL", value_parser = one_word)]
+    runbooks: Option<String>,
 
     /// Print a PrometheusRule resource for the Prometheus Operator in Kubernetes.
     #[arg(long)]
@@ -159,7 +156,10 @@ impl Rules {
         // Escape backslashes and quotes for a quoted PromQL string.
         let job = self.job.replace('\\', r"\\").replace('"', r#"\""#);
         let text = text.replace(JOB, &format!(r#"{SELECTOR}"{job}""#));
-        let text = if self.runbooks == NODE_RUNBOOKS { text } else { link_runbooks(&text, &self.runbooks) };
+        let text = match &self.runbooks {
+            Some(url) => link_runbooks(&text, url),
+            None => text,
+        };
         let text =
             if (self.time_scale - 1.0).abs() < f64::EPSILON { text } else { scale_durations(&text, self.time_scale) };
         Ok(if self.prometheus_rule { resource(&text) } else { text })

@@ -80,12 +80,6 @@ pub(crate) async fn parity(call: Call) -> Result<Response, ApiError> {
         }
         Err(error) => report["not_compared_error"] = error.to_string().into(),
     }
-    // Also send these fields under the old names that clients of release 47145ca expect.
-    let values = report["values"].as_object_mut().into_iter().flat_map(|values| values.values_mut());
-    for value in values {
-        value["secondary_lacks"] = value["missing_in_secondary"].clone();
-        value["primary_lacks"] = value["missing_in_primary"].clone();
-    }
     Ok(json_with_names(&report, call.node().store_names()))
 }
 
