@@ -27,8 +27,7 @@
 //
 // | file | content |
 // |---|---|
-// | `types.rs` | request and response bodies |
-// | `extended.rs` | responses with fields that were added after a release |
+// | `types.rs`, `types/` | request and response bodies |
 // | `route.rs`, `api.rs` | the route table and request dispatch |
 // | `handlers/` | the JSON API, metrics and probes, with one file per resource |
 // | `pages/` | HTML pages |
@@ -49,8 +48,6 @@ mod auth;
 pub mod axum;
 mod call;
 mod error;
-#[doc(hidden)]
-pub mod extended;
 mod handlers;
 mod pages;
 mod peer_client;
@@ -71,4 +68,6 @@ pub use self::auth::token::{AdminError, TokenError, token_of};
 pub use self::response::{Body, Response};
 pub use self::route::{ROUTES, Route};
 pub use self::server::{ServeError, Server, bind, serve};
+#[doc(hidden)]
+pub use self::sse::KEEP_ALIVE;
 pub use self::until_ready::{UntilReady, Waiting};

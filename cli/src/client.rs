@@ -86,8 +86,11 @@ impl NodeError {
 
 impl Display for NodeError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let hint =
-            if self.status == StatusCode::UNAUTHORIZED { "; pass the token's file with --token-file" } else { "" };
+        let hint = match self.status {
+            StatusCode::UNAUTHORIZED => "; pass the token's file with --token-file",
+            _ if self.message.starts_with("unknown parameter") => "; does the node run another version of annulus?",
+            _ => "",
+        };
         write!(f, "{}{hint}", escape(&self.message))
     }
 }
@@ -122,16 +125,6 @@ impl<T> ApiResponse<T> {
     /// Returns the table that maps this response's placeholder `StoreKind` values to the names of custom stores.
     pub(crate) fn store_names(&self) -> StoreNames {
         self.store_names_in("")
-    }
-
-    /// Returns whether the response lists the node `name` as an observer.
-    pub(crate) fn lists_observer(&self, name: &str) -> bool {
-        self.json["observers"].as_array().is_some_and(|names| names.iter().any(|listed| listed == name))
-    }
-
-    /// Returns the members whose disks confirmed a change.
-    pub(crate) fn on_disks(&self) -> Vec<&str> {
-        self.json["on_disks"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
     }
 
     /// Like [`Self::store_names`], for the object at a JSON pointer.
@@ -206,7 +199,7 @@ impl NodeArgs {
             known.insert(client.get::<Index>("/").await?.name.clone());
             let members = client.get::<MembershipStatus>("/api/v1/members").await?;
             let live = members.members.iter().filter(|member| member.state == MemberState::Alive);
-            let live = live.filter(|member| with_observers || !members.lists_observer(&member.name));
+            let live = live.filter(|member| with_observers || !members.observers.contains(&member.name));
             urls.extend(live.filter_map(|member| Some((member.name.clone(), member.api.clone()?))));
         }
         for (_, url) in urls.into_iter().filter(|(name, _)| !known.contains(name)) {
@@ -359,7 +352,7 @@ impl Client {
         let text = timeout(RESPONSE_TIMEOUT, read_body(response, MAX_LINE)).await.map_err(|_| self.timeout_error())?;
         let text = text.ok().flatten().unwrap_or_default();
         match serde_json::from_slice::<Failure>(&text) {
-            Ok(Failure { error }) => Err(NodeError { status, message: error }.into()),
+            Ok(Failure { error, .. }) => Err(NodeError { status, message: error }.into()),
             Err(_) => bail!("{} answered {status}; is it an annulus node, with its API at this path?", self.url),
         }
     }

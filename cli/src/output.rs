@@ -12,8 +12,7 @@ use std::sync::{LazyLock, Once};
 use std::time::{Duration, SystemTime};
 
 use annulus::config::format_duration;
-use annulus::http::types::Preflight;
-use annulus::migration::{Rollback, Stage};
+use annulus::migration::Rollback;
 use annulus_core::escape::{printable, printable_json};
 use serde::Serialize;
 use serde_json::Value;
@@ -129,11 +128,6 @@ pub(crate) fn rollback(rollback: Rollback) -> String {
         Rollback::Stale { age_ms } => format!("STALE ({})", millis(age_ms)),
         other => other.to_string(),
     }
-}
-
-/// Returns a node's migration stage. Older nodes report only a phase, which uses the same names.
-pub(crate) fn stage(node: &Preflight) -> &'static str {
-    node.stage.map_or(node.phase.as_str(), Stage::as_str)
 }
 
 /// The last Unix timestamp with a four-digit year.

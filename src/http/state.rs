@@ -1,5 +1,6 @@
 //! State shared by all requests to one node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -9,7 +10,7 @@ use tokio::sync::Mutex;
 use super::auth::admin::Admin;
 use super::peer_client::PeerClient;
 use super::sse::Streams;
-use super::types::Fleet;
+use super::types::{Durability, FleetNode};
 use crate::node::Node;
 
 /// The API's state.
@@ -20,19 +21,26 @@ pub(super) struct ApiShared {
     pub(super) fleet: FleetCache,
 }
 
+/// The result of querying all nodes. The fields are those of a [`Fleet`](super::types::Fleet).
+#[derive(Clone, Default)]
+pub(super) struct FleetQuery {
+    pub(super) nodes: Vec<FleetNode>,
+    pub(super) wrong: Vec<String>,
+    pub(super) unseen: Option<String>,
+    pub(super) durability: BTreeMap<String, Durability>,
+}
+
 /// The cached result of the last fleet query. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct FleetCache {
     pub(super) client: PeerClient,
-    pub(super) cached: Arc<ArcSwapOption<(Instant, Arc<Fleet>)>>,
+    pub(super) cached: Arc<ArcSwapOption<(Instant, Arc<FleetQuery>)>>,
     /// The name and verdict of the least healthy peer in the last fleet query.
     pub(super) worst_peer: Arc<ArcSwapOption<(String, crate::node::Verdict)>>,
     /// For each ring that a peer reported as not healthy in the last fleet query, the worst verdict reported.
     pub(super) peer_rings: Arc<arc_swap::ArcSwap<Vec<crate::node::RingVerdict>>>,
     /// The names of each peer's custom stores in the last fleet query, by node name.
-    pub(super) store_names: Arc<arc_swap::ArcSwap<std::collections::BTreeMap<String, annulus_core::kv::StoreNames>>>,
-    /// The durability of each node in the last fleet query.
-    pub(super) durability: Arc<arc_swap::ArcSwap<super::extended::FleetDurability>>,
+    pub(super) store_names: Arc<arc_swap::ArcSwap<BTreeMap<String, annulus_core::kv::StoreNames>>>,
     /// The uses of the old store that the migration page last listed, and when.
     pub(super) retirement: Arc<Mutex<Option<(Instant, annulus_core::migration::retirement::Retirement)>>>,
     /// Held while a query is running.

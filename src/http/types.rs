@@ -2,13 +2,17 @@
 //!
 //! Later versions may add fields, so clients should ignore unknown ones. `docs/reference/http.md` shows the JSON.
 
+mod fleet;
 mod shards;
 mod store;
+
+use std::collections::BTreeSet;
 
 use annulus_core::guide::Stage;
 use annulus_core::ring::RingInstance;
 use serde::{Deserialize, Serialize};
 
+pub use self::fleet::{Fleet, FleetNode, RingSummary, Summary};
 pub use self::shards::{ShardDrain, ShardTables};
 pub use self::store::{
     CatchUp, Deleted, GossipedMessage, Imported, Messages, MessagesForgotten, StoreChange, StoreEntry, StoreKeys,
@@ -16,6 +20,7 @@ pub use self::store::{
 };
 pub use crate::node::backup::import::capacity::ImportCapacity;
 pub use crate::node::backup::import::{ImportOutcome, ImportedKey};
+pub use crate::node::durability::Durability;
 pub use crate::node::{
     ActorStatus, Explanation, Explanations, Fault, GuideLog, GuideOrder, GuideStatus, GuidedMove, InstanceStatus,
     KeyStatus, LabelPlan, LabelStatus, LabelStep, PartitionRingStatus, PartitionStatus, Preflight, Problem, RingStatus,
@@ -25,6 +30,7 @@ pub use crate::node::{DeadInstance, Health, Notice, RingVerdict, Verdict};
 pub use annulus_core::kv::StoreKind;
 pub use annulus_core::kv::gossip::MessageWay;
 pub use annulus_core::migration::{Gate, MigrationStatus, ParityReport, Rollback};
+pub use annulus_core::ring::fleet::{ListedNode, NodeState};
 pub use annulus_core::ring::partition::PartitionState;
 pub use annulus_core::ring::{InstanceState, Operation};
 pub use annulus_core::swim::{NodeRole, ProbeWay};
@@ -32,6 +38,7 @@ pub use annulus_core::wire::message::MemberState;
 
 /// The body of an error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Failure {
     /// A message that states what failed and what to do.
     pub error: String,
@@ -39,6 +46,7 @@ pub struct Failure {
 
 /// The response to `GET /`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Index {
     /// The node's ID.
     pub name: String,
@@ -52,6 +60,7 @@ pub struct Index {
 
 /// A route listed in the [`Index`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Link {
     /// The supported methods, such as `GET, PUT`.
     pub methods: String,
@@ -62,14 +71,18 @@ pub struct Link {
 }
 
 /// The response to `GET /api/v1/problems`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Problems {
     /// The node's current problems.
     pub problems: Vec<Problem>,
+    /// The health of the node and its rings.
+    pub verdict: Verdict,
 }
 
 /// The response to `GET /api/v1/members`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct MembershipStatus {
     /// Lifeguard's local health score: 0 is healthy.
     pub health_score: u32,
@@ -86,67 +99,14 @@ pub struct MembershipStatus {
     /// has more instances than there are live members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unseen: Option<String>,
-}
-
-/// The response to `GET /api/v1/summary`: an overview of one node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Summary {
-    /// The node's ID.
-    pub node: String,
-    /// The node's Annulus version.
-    pub version: String,
-    /// The node's state, as in [`Index`].
-    pub state: String,
-    /// The store that the node reads.
-    pub store: StoreKind,
-    /// The node's rings.
-    pub rings: Vec<RingSummary>,
-    /// The node's current problems.
-    pub problems: Vec<Problem>,
-    /// Whether the node could flip to its secondary store. `None` if it has only one store.
-    pub preflight: Option<Preflight>,
-}
-
-/// An overview of one ring.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RingSummary {
-    /// The ring's name.
-    pub name: String,
-    /// The number of instances.
-    pub instances: usize,
-    /// The number of instances with a recent heartbeat.
-    pub healthy: usize,
-    /// The ring's digest, as in [`RingStatus`]. It is equal on nodes that see the same owners.
-    pub digest: String,
-}
-
-/// The response to `GET /api/v1/fleet`: the summaries of all nodes, collected by the queried node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Fleet {
-    /// The live members, sorted by name.
-    pub nodes: Vec<FleetNode>,
-    /// Descriptions of disagreements between nodes, and of nodes that did not respond.
-    pub wrong: Vec<String>,
-    /// An explanation of missing members, as in [`MembershipStatus`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unseen: Option<String>,
-}
-
-/// One node of the fleet.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct FleetNode {
-    /// The node's name.
-    pub name: String,
-    /// The URL of the node's API. `None` for the queried node and for members that announce none.
-    pub api: Option<String>,
-    /// The node's summary. `None` if it announces no API or the request failed.
-    pub summary: Option<Summary>,
-    /// The reason why the request failed.
-    pub error: Option<String>,
+    /// The names of the observers. An observer also lists its own ID, even without gossip.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub observers: BTreeSet<String>,
 }
 
 /// One member of the gossip cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct MemberStatus {
     /// The member's name.
     pub name: String,
@@ -180,6 +140,7 @@ pub struct MemberStatus {
 
 /// The response to `GET /api/v1/keys` and to every change of the gossip keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Keys {
     /// The node's member name.
     pub node: String,
@@ -203,6 +164,7 @@ pub struct InstallKey {
 
 /// The response to `GET /api/v1/rings`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Rings {
     /// The rings, in the order of the configuration.
     pub rings: Vec<RingStatus>,
@@ -210,6 +172,7 @@ pub struct Rings {
 
 /// The response to `GET /api/v1/rings/{name}/lookup`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Lookup {
     /// The key, or `None` if the request gave a hash.
     pub key: Option<String>,
@@ -225,6 +188,7 @@ pub struct Lookup {
 
 /// The response to `GET /api/v1/rings/{name}/shard`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct TenantShard {
     /// The tenant.
     pub tenant: String,
@@ -234,6 +198,7 @@ pub struct TenantShard {
 
 /// An instance that owns a key, or is in a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Owner {
     /// The instance's ID.
     pub id: String,
@@ -243,6 +208,9 @@ pub struct Owner {
     pub zone: String,
     /// The instance's state.
     pub state: InstanceState,
+    /// `READONLY` for Cortex's state of that name, which `state` serialises as `UNKNOWN(5)`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_name: Option<String>,
 }
 
 impl Owner {
@@ -252,12 +220,14 @@ impl Owner {
             address: instance.addr.to_string(),
             zone: instance.zone.to_string(),
             state: instance.state,
+            state_name: InstanceStatus::name_of(instance.state),
         }
     }
 }
 
 /// The response to `GET /api/v1/partition-rings`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct PartitionRings {
     /// The rings, in the order of the configuration.
     pub partition_rings: Vec<PartitionRingStatus>,
@@ -276,21 +246,30 @@ pub struct ChangePartition {
 }
 
 /// The response to `PUT` and `DELETE /api/v1/rings/{name}/read-only`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ReadOnly {
     /// Whether this node's instance is read-only.
     pub read_only: bool,
+    /// A warning about the effects of the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The response to `POST /api/v1/rings/{name}/forget/{id}`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Forgotten {
     /// Whether the instance was in the ring.
     pub forgotten: bool,
+    /// A warning about the effects of the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The response to `GET /api/v1/migration`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Migration {
     /// The node's store, or `multi` if it has two.
     pub store: StoreKind,
@@ -337,6 +316,7 @@ pub enum Solo {
 
 /// The response to `POST /api/v1/migration/restore`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct RestoreBegun {
     /// Always `true`.
     pub begun: bool,
@@ -344,6 +324,7 @@ pub struct RestoreBegun {
 
 /// The response to `GET /api/v1/actors`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Actors {
     /// The actors of the supervision tree, in start order.
     pub actors: Vec<ActorStatus>,
@@ -353,6 +334,7 @@ pub struct Actors {
 
 /// The response to `POST /api/v1/drills/{actor}`, which injects a fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Drill {
     /// The actor.
     pub actor: String,

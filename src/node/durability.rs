@@ -14,8 +14,9 @@ use crate::actors::system::System;
 const MAX_NAMED: usize = 5;
 
 /// The state of a node's disk, and of the backups.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "http"), allow(unreachable_pub))]
+#[non_exhaustive]
 pub struct Durability {
     /// Whether the node has `memberlist.durable`.
     pub durable: bool,

@@ -12,6 +12,7 @@ use crate::actors::supervision::ask::ask_once;
 
 /// The status of a guided migration as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct GuideStatus {
     /// The id of the reporting node.
     pub node: String,
@@ -25,6 +26,12 @@ pub struct GuideStatus {
     pub fleet: Fleet,
     /// Suggested next steps: `annulus` commands or, after the last stage, the remaining manual work.
     pub next_steps: Vec<String>,
+    /// The time left in the current step. `None` unless this node is the leader and the step can time out.
+    pub countdown: Option<Countdown>,
+    /// Always `true`: the HTTP route accepts the parameter `strict=true`.
+    pub accepts_strict: bool,
+    /// The time until this node's gate `steady` opens if no ring changes again, in milliseconds.
+    pub steady_in_ms: u64,
 }
 
 /// A summary of the guided migration that a node takes part in.
@@ -32,6 +39,7 @@ pub struct GuideStatus {
 /// Fields of type `StoreKind` cannot name a custom store and hold a placeholder instead. Use [`Node::store_names`] to
 /// get the real name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct GuidedMove {
     /// The old store.
     pub from: StoreKind,
@@ -82,11 +90,24 @@ impl Node {
             Some(guided) => guided.next_steps,
             None => next_steps(self.stage().unwrap_or(Stage::Wired), None, false, self.store_names()),
         };
+        let countdown = shared.countdown();
+        let steady_in_ms = shared.steady_in_ms();
+
         let state = shared.state.lock();
         let epoch = state.chain().latest().map(|(_, epoch)| epoch.clone());
         let leads = state.leads();
         let waits = state.waits().to_vec();
-        Some(GuideStatus { node: self.id().to_owned(), epoch, leads, waits, fleet, next_steps })
+        Some(GuideStatus {
+            node: self.id().to_owned(),
+            epoch,
+            leads,
+            waits,
+            fleet,
+            next_steps,
+            countdown,
+            accepts_strict: true,
+            steady_in_ms,
+        })
     }
 
     /// Returns the time left in the current step of the guided migration. Returns `None` unless this node is the leader
@@ -94,12 +115,6 @@ impl Node {
     #[must_use]
     pub fn guide_countdown(&self) -> Option<Countdown> {
         self.system.guide.as_ref()?.0.countdown()
-    }
-
-    /// Returns the time until this node's gate `steady` opens, or `None` if guided migration is disabled.
-    #[cfg(feature = "http")]
-    pub(crate) fn steady_in_ms(&self) -> Option<u64> {
-        self.system.guide.as_ref().map(|(shared, _)| shared.steady_in_ms())
     }
 
     /// Returns this node's migration stage, or `None` if `kv.store` is not `multi`.

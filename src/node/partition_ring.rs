@@ -190,6 +190,7 @@ impl PartitionRingHandle {
             partitions: partitions.collect(),
             owners_of_missing: lost.map(|(id, owner)| (id.to_string(), owner.partition)).collect(),
             own: self.shared.own.as_ref().map(|own| own.partitions.clone()).unwrap_or_default(),
+            owner_health: self.owner_health(),
         }
     }
 }
@@ -202,6 +203,7 @@ impl std::fmt::Debug for PartitionRingHandle {
 
 /// A serializable summary of a partition ring.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct PartitionRingStatus {
     /// The ring's name.
     pub name: String,
@@ -211,10 +213,13 @@ pub struct PartitionRingStatus {
     pub owners_of_missing: Vec<(String, i32)>,
     /// The partitions that this node owns.
     pub own: Vec<i32>,
+    /// The health of each owner's instance, by owner id.
+    pub owner_health: BTreeMap<String, OwnerHealth>,
 }
 
 /// The status of one partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct PartitionStatus {
     /// The partition's number.
     pub partition: i32,

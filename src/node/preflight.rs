@@ -30,9 +30,8 @@ pub struct Preflight {
     pub version: String,
     /// How the node currently uses its two stores.
     pub phase: Phase,
-    /// The node's [stage](Node::stage). `None` from older versions that do not report it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stage: Option<Stage>,
+    /// The node's [stage](Node::stage).
+    pub stage: Stage,
     /// The store that the node reads.
     pub primary: StoreKind,
     /// The store that the node would flip to.
@@ -79,13 +78,13 @@ fn disagreements(nodes: &[&Preflight]) -> Vec<Blocker> {
     }));
     found.extend(differ(nodes, VERSIONS, "run different versions", |node| minor_version(&node.version)));
     // Only a guided migration has this stage. Its decisions overrule the runtime files, and `steady` covers the rings.
-    if nodes.iter().any(|node| node.stage == Some(Stage::Shadow)) {
+    if nodes.iter().any(|node| node.stage == Stage::Shadow) {
         found.extend(differ(nodes, RESPONSE, "are at different stages", |node| node.stage));
         return found;
     }
     found.extend(differ(nodes, AGREEMENT, "read different stores", |node| node.primary.to_string()));
     found.extend(differ(nodes, AGREEMENT, "see different rings", |node| &node.rings));
-    // The hash also covers the files' paths, but earlier releases report nothing else.
+    // The hash also covers the files' paths, so it decides only if a node reports no content.
     let what = "have different runtime configurations";
     found.extend(match nodes.iter().all(|node| node.facts().runtime_content.is_some()) {
         true => differ(nodes, AGREEMENT, what, |node| node.facts().runtime_content),
@@ -115,7 +114,7 @@ impl Preflight {
         let nodes = if writers.is_empty() { &observers } else { &writers };
         let gates: Vec<_> = nodes.iter().map(|node| (&*node.node, &*node.gates)).collect();
         let mut members: Vec<_> = nodes.iter().flat_map(|node| &node.members).map(String::as_str).collect();
-        // Earlier versions list observers among the members to check.
+        // A node lists an observer among the members to check if the observer's metadata has no trailer.
         members.retain(|member| observers.iter().all(|observer| observer.node != *member));
         let mut verdict = FlipVerdict::of(&gates, &members, overrides);
         let of_fleet = verdict_of(disagreements(nodes), overrides);
@@ -152,10 +151,8 @@ impl Node {
         if let Some(hash) = self.system.runtime_config.as_ref().and_then(|shared| shared.content_hash.lock().clone()) {
             gates.push(RuntimeContent { hash }.to_gate());
         }
-        let stage = self.stage();
-        if let Some((guide, _)) =
-            self.system.guide.as_ref().filter(|_| stage < Some(Stage::Flipped) && !self.is_observer())
-        {
+        let stage = self.stage()?;
+        if let Some((guide, _)) = self.system.guide.as_ref().filter(|_| stage < Stage::Flipped && !self.is_observer()) {
             gates.extend(guide.state.lock().flip_gates(&self.members().list));
         }
         if !self.store_names().is_empty() {

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use annulus_core::clock::Now;
 use annulus_core::cold::CollectMap as _;
-use annulus_core::ring::{InstanceState, Snapshot};
+use annulus_core::ring::{InstanceState, Placement, Snapshot};
 use serde::{Deserialize, Serialize};
 
 use crate::actors::ring::heartbeat::shared::OwnInstance;
@@ -13,6 +13,7 @@ use crate::actors::supervision::guard::{ActorState, ChildStatus, Death};
 
 /// The status of one supervised actor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ActorStatus {
     /// The actor's name, such as `heartbeat/ingester`.
     pub name: String,
@@ -49,6 +50,7 @@ impl ActorStatus {
 
 /// A serializable summary of a ring.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct RingStatus {
     /// The ring's name.
     pub name: String,
@@ -58,6 +60,9 @@ pub struct RingStatus {
     pub replication_factor: usize,
     /// Whether a key's replicas are placed in different zones.
     pub zone_awareness: bool,
+    /// The rules by which replicas are placed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub placement: Placement,
     /// The instances, sorted by id.
     pub instances: Vec<InstanceStatus>,
     /// The status of this node's instance, or `None` if the node only reads the ring.
@@ -66,6 +71,7 @@ pub struct RingStatus {
 
 /// The status of one instance in a ring.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct InstanceStatus {
     /// The instance's id.
     pub id: String,
@@ -95,6 +101,20 @@ pub struct InstanceStatus {
     pub token_list: Option<Vec<u32>>,
     /// The instance's share of the key space, from 0 to 1, among the tokens of its zone.
     pub ownership: f64,
+    /// `READONLY` for Cortex's state of that name, which `state` serialises as `UNKNOWN(5)`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_name: Option<String>,
+}
+
+impl InstanceStatus {
+    /// Returns the `state_name` for `state`.
+    pub(crate) fn name_of(state: InstanceState) -> Option<String> {
+        (state == InstanceState::READONLY).then(|| state.to_string())
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl RingStatus {
@@ -114,12 +134,14 @@ impl RingStatus {
             tokens: instance.tokens.len(),
             token_list: None,
             ownership: ownership.get(&instance.id).copied().unwrap_or_default(),
+            state_name: InstanceStatus::name_of(instance.state),
         });
         Self {
             name: name.to_owned(),
             digest: format!("{:032x}", snapshot.digest()),
             replication_factor: snapshot.options().replication_factor,
             zone_awareness: snapshot.options().zone_awareness,
+            placement: snapshot.placement(),
             instances: instances.collect(),
             own,
         }

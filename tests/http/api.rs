@@ -790,10 +790,8 @@ async fn responses_round_trip_through_their_api_types() {
     served.put(KEY, r#"{"a": 1}"#).await;
     served.node.raise_problem("test", "", annulus::Severity::Warning, "this is a test");
     reads_as::<types::Index>(&served, "/").await;
-    // The type `Problems` lacks the response's `verdict` field, so remove that field before the round trip.
-    let mut problems = served.ok("/api/v1/problems").await;
-    assert_eq!(problems.as_object_mut().unwrap().remove("verdict").unwrap()["health"], "degraded");
-    assert_eq!(json!(serde_json::from_value::<types::Problems>(problems.clone()).unwrap()), problems);
+    reads_as::<types::Problems>(&served, "/api/v1/problems").await;
+    reads_as::<types::Fleet>(&served, "/api/v1/fleet").await;
     reads_as::<types::Verdict>(&served, "/api/v1/verdict").await;
     reads_as::<types::MembershipStatus>(&served, "/api/v1/members").await;
     reads_as::<types::LabelStatus>(&served, "/api/v1/label").await;

@@ -28,7 +28,7 @@ async fn compare(world: &World) -> Result<()> {
     let nodes: Vec<_> = world.fleet.nodes().filter_map(|node| node.preflight()).collect();
     let preflight = Preflight::verdict(&Vec::from_iter(&nodes), &[]).blockers;
     let is_guided = world.setup.method == Method::Guided;
-    for node in nodes.iter().filter(|node| node.stage < Some(Stage::Flipped)) {
+    for node in nodes.iter().filter(|node| node.stage < Stage::Flipped) {
         ensure!(node.safe == preflight.iter().all(|one| one.node.as_ref() != Some(&node.node)), "{node:?}");
         ensure!(node.gates.iter().any(|gate| gate.name == "steady") == is_guided, "guided gates: {node:?}");
     }
@@ -41,7 +41,7 @@ async fn compare(world: &World) -> Result<()> {
         acks.insert(status.node, ack);
         fleets.push(status.fleet);
     }
-    let way: &[Stage] = match nodes[0].stage.filter(|stage| nodes.iter().all(|node| node.stage == Some(*stage))) {
+    let way: &[Stage] = match Some(nodes[0].stage).filter(|stage| nodes.iter().all(|node| node.stage == *stage)) {
         Some(Stage::Dual) => &[Stage::Dual, Stage::Shadow, Stage::Flipped],
         Some(Stage::Shadow) => &[Stage::Shadow, Stage::Flipped],
         _ => return Ok(()),

@@ -24,9 +24,9 @@ use annulus_core::escape::shell_word;
 use annulus_core::kv::json;
 use anyhow::{anyhow, ensure};
 use clap::Subcommand;
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 
-use crate::client::{ApiResponse, NodeArgs, NodeError, encode, segment};
+use crate::client::{ApiResponse, NodeArgs, encode, segment};
 use crate::input;
 use crate::output::log::print_stderr;
 use crate::output::{Format, escape, key_name, optional, pretty};
@@ -134,8 +134,7 @@ impl Disks {
 }
 
 /// Names the disks that confirmed a change.
-fn on_disks<T>(answer: &ApiResponse<T>) -> String {
-    let names = answer.on_disks();
+fn on_disks(names: &[String]) -> String {
     if names.is_empty() { String::new() } else { format!(", on the disk of {}", escape(&names.join(", "))) }
 }
 
@@ -169,7 +168,7 @@ impl KvCommand {
                         true => String::new(),
                         false => format!(", confirmed by {}", escape(&answer.confirmed_by.join(", "))),
                     };
-                    format!("{done}, version {}{by}{}", optional(answer.version), on_disks(&answer))
+                    format!("{done}, version {}{by}{}", optional(answer.version), on_disks(&answer.on_disks))
                 })
             }
             Self::Delete(args) => args.run(&client, output).await,
@@ -179,33 +178,6 @@ impl KvCommand {
             }
             Self::Watch(args) => args.run(&client, output).await,
         }
-    }
-}
-
-/// Adds the likely cause to the error of a node that has no routes for backups.
-fn explain_missing_route(error: anyhow::Error) -> anyhow::Error {
-    match error.downcast_ref::<NodeError>() {
-        Some(NodeError { status: StatusCode::NOT_FOUND, .. }) => {
-            error.context("backups need a node of release 0.1.3 or later")
-        }
-        _ => error,
-    }
-}
-
-/// Adds the likely cause to the error of a node that lacks the parameters `raw` and `merge`.
-fn explain_unknown_parameter(error: anyhow::Error) -> anyhow::Error {
-    with_release(error, "--raw, --into and --merge need a node of release 0.1.4 or later")
-}
-
-/// Adds the likely cause to the error of a node that lacks the parameters for `--recurse`.
-fn explain_unknown_recursion(error: anyhow::Error) -> anyhow::Error {
-    with_release(error, "this use of --recurse needs a node of release 0.1.5 or later")
-}
-
-fn with_release(error: anyhow::Error, need: &'static str) -> anyhow::Error {
-    match error.downcast_ref::<NodeError>() {
-        Some(NodeError { message, .. }) if message.starts_with("unknown parameter") => error.context(need),
-        _ => error,
     }
 }
 

@@ -24,7 +24,6 @@ use annulus::kv::StoreName;
 use annulus::migration::{BackfillStatus, LargeValue, MigrationStatus, ParityReport, PendingFlip, Stage};
 use annulus::migration::{Fields, Heartbeats, Ids, MigrationProgress, Retirement, RingParity, Sides};
 use annulus_core::migration::gate_table;
-use annulus_core::migration::retirement::final_step;
 use annulus_core::wording::{and_more, percent, rounded_millis};
 use clap::Subcommand;
 use reqwest::Method;
@@ -208,8 +207,7 @@ fn status(
         // After the seal the old store is expected to go stale, so its lag and parity are not shown.
         (Progress::Multi(_), Some(guided)) if guided.over => completed_rows(guided, answer),
         (Progress::Multi(status), _) => {
-            let stage =
-                answer.stage.map_or_else(|| status.phase.as_str().to_owned(), |at| format!("{at}: {}", at.about()));
+            let stage = answer.stage.map_or_else(|| "unknown".to_owned(), |at| format!("{at}: {}", at.about()));
             let mut rows = Rows::new("stage", &stage);
             rows.add("store", answer.store);
             rows.add("primary", answer.store_name(status.primary));
@@ -252,14 +250,8 @@ fn completed_rows(guided: &GuidedMove, answer: &ApiResponse<Migration>) -> Rows 
     };
     let mut rows = Rows::new("stage", &format!("{} since {} UTC: {means}", guided.stage, date(guided.since_unix_ms)));
     rows.add("store", answer.store_name(guided.to));
-    let stores = [guided.from, guided.to].map(|store| answer.store_name(store));
-    remaining_steps(&guided.next_steps, guided.stage, stores).iter().for_each(|step| rows.add("left to do", step));
+    guided.next_steps.iter().for_each(|step| rows.add("left to do", step));
     rows
-}
-
-/// Returns a node's next steps. Replaces the final one, in which earlier releases retire the old store unchecked.
-fn remaining_steps(reported: &[String], stage: Stage, [old, new]: [StoreName; 2]) -> Vec<String> {
-    if stage == Stage::Clean { vec![final_step(old, new)] } else { reported.to_vec() }
 }
 
 fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &ApiResponse<Migration>) {

@@ -1,7 +1,6 @@
 //! `annulus partitions`: shows and changes partition rings.
 
-use annulus::http::extended::{RingWithHealth, RingsWithHealth};
-use annulus::http::types::{ChangePartition, Forgotten, PartitionState};
+use annulus::http::types::{ChangePartition, Forgotten, PartitionRingStatus, PartitionRings, PartitionState};
 use annulus::ring::partition::OwnerHealth;
 use annulus_core::wording::percent;
 use clap::{Args, Subcommand};
@@ -61,7 +60,7 @@ impl Partitions {
         let client = target.client()?;
         let ring = match (self.command, self.name) {
             (None, None) => {
-                let answer: ApiResponse<RingsWithHealth> = client.get("/api/v1/partition-rings").await?;
+                let answer: ApiResponse<PartitionRings> = client.get("/api/v1/partition-rings").await?;
                 return output.print(&answer, || all(&answer.partition_rings));
             }
             (None, Some(name)) => client.get(&path(&name)?).await?,
@@ -88,7 +87,7 @@ async fn put(
     name: &str,
     partition: u32,
     change: &ChangePartition,
-) -> anyhow::Result<ApiResponse<RingWithHealth>> {
+) -> anyhow::Result<ApiResponse<PartitionRingStatus>> {
     client.request(Method::PUT, &format!("{}/{partition}", path(name)?), Some(serde_json::to_string(change)?)).await
 }
 
@@ -99,17 +98,17 @@ async fn forget(client: &Client, output: Format, name: &str, id: &str) -> anyhow
     output.print(&answer, || format!("forgot {} in partition ring {}", escape(id), escape(name)))
 }
 
-fn all(rings: &[RingWithHealth]) -> String {
+fn all(rings: &[PartitionRingStatus]) -> String {
     if rings.is_empty() {
         return "no partition rings are configured on this node".to_owned();
     }
-    let texts = rings.iter().map(|ring| format!("partition ring {}\n\n{}", cell(&ring.status.name), partitions(ring)));
+    let texts = rings.iter().map(|ring| format!("partition ring {}\n\n{}", cell(&ring.name), partitions(ring)));
     texts.collect::<Vec<_>>().join("\n")
 }
 
-fn partitions(ring: &RingWithHealth) -> String {
+fn partitions(ring: &PartitionRingStatus) -> String {
     let mut table = Table::new(&["PARTITION", "STATE", "LOCKED", "OWNERS", "OWNERSHIP", "OWNER-HEALTH"]);
-    for one in &ring.status.partitions {
+    for one in &ring.partitions {
         let health = |id: &String| ring.owner_health.get(id).copied().unwrap_or(OwnerHealth::Unknown);
         let health: Vec<OwnerHealth> = one.owners.iter().map(health).collect();
         let mark = match health.iter().filter(|health| health.is_down()).count() {
@@ -129,9 +128,9 @@ fn partitions(ring: &RingWithHealth) -> String {
             ],
         );
     }
-    let lost = ring.status.owners_of_missing.iter();
+    let lost = ring.owners_of_missing.iter();
     let lost: String = lost
         .map(|(id, partition)| format!("{} owns partition {partition}, which does not exist\n", cell(id)))
         .collect();
-    format!("{}\n{}\n{lost}", table.into_text(), annulus_core::plural::count(ring.status.partitions.len(), "partition"))
+    format!("{}\n{}\n{lost}", table.into_text(), annulus_core::plural::count(ring.partitions.len(), "partition"))
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use annulus::Severity;
-use annulus::http::extended::WithVerdict;
 use annulus::http::types::{Health, Problem, Problems};
 use annulus_core::wording::rounded_millis;
 
@@ -16,17 +15,16 @@ use crate::output::{Format, cell, escape};
 
 pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyhow::Result<ExitCode> {
     let client = target.client()?;
-    let answer: ApiResponse<WithVerdict<Problems>> = client.get("/api/v1/problems").await?;
-    let problems = &answer.body.problems;
-    let verdict = answer.verdict.as_ref();
+    let answer: ApiResponse<Problems> = client.get("/api/v1/problems").await?;
+    let problems = &answer.problems;
+    let verdict = &answer.verdict;
     // The table of problems does not show ring health, so print the verdict's headline if any ring is unhealthy.
-    let headline =
-        verdict.filter(|verdict| verdict.rings.iter().any(|ring| ring.health != Health::Healthy)).map(headline);
+    let headline = verdict.rings.iter().any(|ring| ring.health != Health::Healthy).then(|| headline(verdict));
     output.try_print(&answer, || Ok(headline.unwrap_or_default() + &text(problems, client.url(), view)?))?;
     if output == Format::Text {
-        verdict.iter().flat_map(|verdict| &verdict.notices).for_each(|one| print_stderr(&notice(one)));
+        verdict.notices.iter().for_each(|one| print_stderr(&notice(one)));
     }
-    let fails = verdict.is_some_and(|verdict| verdict.health == Health::Failing);
+    let fails = verdict.health == Health::Failing;
     Ok(if problems.is_empty() && !fails { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

@@ -7,7 +7,6 @@ use std::time::{Duration, SystemTime};
 
 use annulus::Operation;
 use annulus::config::{format_duration, parse_duration};
-use annulus::http::extended::WithWarning;
 use annulus::http::types::{
     Forgotten, InstanceStatus, Lookup, Owner, ReadOnly, RingEvent, RingStatus, Rings, TenantShard,
 };
@@ -156,10 +155,10 @@ impl RingCommand {
             }
             Self::ReadOnly { name, off } => {
                 let method = if off { Method::DELETE } else { Method::PUT };
-                let answer: ApiResponse<WithWarning<ReadOnly>> =
+                let answer: ApiResponse<ReadOnly> =
                     client.request(method, &format!("{}/read-only", path(&name)?), None).await?;
                 warn(answer.warning.as_deref());
-                let takes = if answer.outcome.read_only { "reads only" } else { "reads and writes" };
+                let takes = if answer.read_only { "reads only" } else { "reads and writes" };
                 output.print(&answer, || format!("the node's instance in ring {} accepts {takes}", escape(&name)))
             }
             Self::Forget { name, id: Some(id), .. } => forget(client, output, &name, &id).await,
@@ -238,7 +237,6 @@ async fn lookup(
     hash: Option<u32>,
     op: Operation,
 ) -> anyhow::Result<()> {
-    // Send the hash in decimal, the only form that older nodes accept.
     let query = match hash {
         Some(hash) => format!("hash={hash}"),
         None => format!("key={}", encode(key.unwrap_or_default())),
@@ -260,7 +258,7 @@ async fn lookup(
 
 fn owners(title: &str, instances: &[Owner]) -> String {
     let mut table = Table::new(&[title, "STATE", "ZONE", "ADDRESS"]);
-    for Owner { id, state, zone, address } in instances {
+    for Owner { id, state, zone, address, .. } in instances {
         table.row([cell(id), cell(state), cell(zone), cell(address)]);
     }
     table.into_text()
@@ -273,13 +271,13 @@ fn warn(warning: Option<&str>) {
 }
 
 /// Removes an instance from the ring. The response reports whether the instance existed.
-async fn remove(client: &Client, name: &str, id: &str) -> anyhow::Result<ApiResponse<WithWarning<Forgotten>>> {
+async fn remove(client: &Client, name: &str, id: &str) -> anyhow::Result<ApiResponse<Forgotten>> {
     client.request(Method::POST, &format!("{}/forget/{}", path(name)?, segment(id)?), None).await
 }
 
 async fn forget(client: &Client, output: Format, name: &str, id: &str) -> anyhow::Result<()> {
     let answer = remove(client, name, id).await?;
-    anyhow::ensure!(answer.outcome.forgotten, "there is no instance {} in ring {}", escape(id), escape(name));
+    anyhow::ensure!(answer.forgotten, "there is no instance {} in ring {}", escape(id), escape(name));
     warn(answer.warning.as_deref());
     output.print(&answer, || format!("forgot {} in ring {}", escape(id), escape(name)))
 }

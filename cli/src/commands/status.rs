@@ -4,15 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use annulus::ProblemCode;
-use annulus::http::extended::{WithRoster, WithVerdict};
-use annulus::http::types::{Fleet, Health, Problem, RingVerdict, Verdict};
-use annulus_core::ring::fleet::{ListedNode, NodeState, SeenInstance, SeenMember, list_nodes};
+use annulus::http::types::{Fleet, Health, ListedNode, NodeState, Problem, Verdict};
 use annulus_core::wording::rounded_duration;
 
 use crate::client::{ApiResponse, NodeArgs};
 use crate::output::table::{Highlight, Table, View};
 use crate::output::verdict::{headline, notice};
-use crate::output::{Format, cell, escape, stage};
+use crate::output::{Format, cell, escape};
 
 /// The problems that report a doubt about the values.
 const DOUBTS: [ProblemCode; 4] =
@@ -36,43 +34,26 @@ impl Status {
 }
 
 async fn show(target: &NodeArgs, output: Format, view: &View, allowed: &[ProblemCode]) -> anyhow::Result<ExitCode> {
-    let response: ApiResponse<WithVerdict<WithRoster<Fleet>>> = target.client()?.get("/api/v1/fleet").await?;
-    output.try_print(&response, || text(&response, view))?;
-    let is_fine = match &response.verdict {
-        Some(verdict) if verdict.health == Health::Healthy => true,
-        Some(verdict) if allowed.is_empty() || verdict.rings.iter().any(|ring| ring.health != Health::Healthy) => false,
-        // Older nodes send no verdict.
-        _ => has_only(&response.body, allowed),
-    };
+    let fleet: ApiResponse<Fleet> = target.client()?.get("/api/v1/fleet").await?;
+    output.try_print(&fleet, || text(&fleet, view))?;
+    let is_fine = fleet.verdict.health == Health::Healthy || (!allowed.is_empty() && has_only(&fleet, allowed));
     Ok(if is_fine { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Returns `true` if the nodes report no fault other than the `allowed` problems.
-fn has_only(WithRoster { fleet, roster, .. }: &WithRoster<Fleet>, allowed: &[ProblemCode]) -> bool {
+fn has_only(fleet: &Fleet, allowed: &[ProblemCode]) -> bool {
     let are_fine = fleet.nodes.iter().filter_map(|node| node.summary.as_ref()).all(|node| {
         let is_whole = node.rings.iter().all(|ring| ring.healthy == ring.instances);
         node.state == "ready" && node.problems.iter().all(|problem| is_among(problem, allowed)) && is_whole
     });
-    are_fine && fleet.wrong.is_empty() && roster.iter().flatten().all(|node| node.state != NodeState::Unreachable)
+    are_fine
+        && fleet.wrong.is_empty()
+        && fleet.verdict.rings.iter().all(|ring| ring.health == Health::Healthy)
+        && fleet.roster.iter().all(|node| node.state != NodeState::Unreachable)
 }
 
 fn is_among(problem: &Problem, codes: &[ProblemCode]) -> bool {
     codes.iter().any(|code| code.as_str() == problem.code)
-}
-
-/// Builds the list of nodes from the response of an older node.
-fn derive_node_list(fleet: &Fleet, rings: &[RingVerdict]) -> Vec<ListedNode> {
-    let members = fleet.nodes.iter().map(|node| SeenMember {
-        name: &node.name,
-        id: node.summary.as_ref().map(|summary| summary.node.as_str()),
-        ip: None,
-        state: match (&node.summary, &node.error) {
-            (Some(_), _) => NodeState::Responding,
-            (None, Some(_)) => NodeState::Silent,
-            (None, None) => NodeState::Alive,
-        },
-    });
-    list_nodes(&Vec::from_iter(members), &Vec::from_iter(rings.iter().flat_map(SeenInstance::dead_in)), false)
 }
 
 /// Formats the rings in which a node counts as dead.
@@ -96,23 +77,20 @@ fn repeats(problem: &Problem, verdict: &Verdict) -> bool {
     verdict.rings.iter().any(|ring| ring.ring == problem.subject && ring.health == health && ring.dead_instances > 0)
 }
 
-fn text(response: &ApiResponse<WithVerdict<WithRoster<Fleet>>>, view: &View) -> anyhow::Result<String> {
-    let fleet = &response.body.fleet;
-    let verdict = response.verdict.as_ref();
-    let durability = &response.body.durability;
-    let has_disks = durability.has_disks();
+fn text(fleet: &ApiResponse<Fleet>, view: &View) -> anyhow::Result<String> {
+    let verdict = &fleet.verdict;
+    let has_disks = fleet.has_disks();
     let mut columns = vec!["NODE", "STATE", "RINGS (HEALTHY/ALL)", "STORE", "PROBLEMS", "VERSION"];
     columns.extend(has_disks.then_some("DISK"));
     let mut table = Table::new(&columns);
-    let ring_verdicts = verdict.map(|verdict| verdict.rings.as_slice()).unwrap_or_default();
-    let nodes = response.body.roster.clone().unwrap_or_else(|| derive_node_list(fleet, ring_verdicts));
+    let nodes = &fleet.roster;
     let listed: usize = nodes.iter().map(|node| node.dead_in.len()).sum();
     let unlisted =
-        ring_verdicts.iter().map(|ring| ring.dead_instances).fold(0, usize::saturating_add).saturating_sub(listed);
-    for node in &nodes {
+        verdict.rings.iter().map(|ring| ring.dead_instances).fold(0, usize::saturating_add).saturating_sub(listed);
+    for node in nodes {
         let note = match &node.member {
             _ if node.is_dead_only_in_rings() => " (dead in ring)",
-            Some(name) if response.lists_observer(name) => " (observer)",
+            Some(name) if fleet.observers.contains(name) => " (observer)",
             _ => "",
         };
         let is_bad = node.state.is_faulty() || !node.dead_in.is_empty();
@@ -126,8 +104,8 @@ fn text(response: &ApiResponse<WithVerdict<WithRoster<Fleet>>>, view: &View) -> 
             continue;
         };
         let rings = said.rings.iter().map(|ring| format!("{} {}/{}", ring.name, ring.healthy, ring.instances));
-        let store = response.store_names_in(&format!("/nodes/{index}/summary")).of(said.store);
-        let stage = said.preflight.as_ref().map_or(String::new(), |preflight| format!(" ({})", stage(preflight)));
+        let store = fleet.store_names_in(&format!("/nodes/{index}/summary")).of(said.store);
+        let stage = said.preflight.as_ref().map_or(String::new(), |preflight| format!(" ({})", preflight.stage));
         let mark = match said.problems.is_empty() {
             _ if is_bad || said.state != "ready" => Highlight::Bad,
             true => Highlight::Normal,
@@ -141,11 +119,11 @@ fn text(response: &ApiResponse<WithVerdict<WithRoster<Fleet>>>, view: &View) -> 
             cell(said.problems.len()),
             cell(&said.version),
         ];
-        cells.extend(has_disks.then(|| cell(durability.disk(&said.node))));
+        cells.extend(has_disks.then(|| cell(fleet.describe_disk(&said.node))));
         table.marked(mark, cells);
     }
-    let mut text = verdict.map(headline).unwrap_or_default() + &table.arranged(view)?.into_text();
-    if let Some(export) = durability.last_export() {
+    let mut text = headline(verdict) + &table.arranged(view)?.into_text();
+    if let Some(export) = fleet.describe_last_export() {
         text.push_str(&format!("\n{export}\n"));
     }
     if unlisted > 0 {
@@ -159,7 +137,7 @@ fn text(response: &ApiResponse<WithVerdict<WithRoster<Fleet>>>, view: &View) -> 
              Node::announce_api).\n",
         );
     }
-    let is_new = |problem: &&Problem| verdict.is_none_or(|verdict| !repeats(problem, verdict));
+    let is_new = |problem: &&Problem| !repeats(problem, verdict);
     let mut lines = fleet.wrong.clone();
     for said in fleet.nodes.iter().filter_map(|node| node.summary.as_ref()) {
         for problem in said.problems.iter().filter(is_new) {
@@ -177,11 +155,9 @@ fn text(response: &ApiResponse<WithVerdict<WithRoster<Fleet>>>, view: &View) -> 
     if let Some(unseen) = &fleet.unseen {
         text.push_str(&format!("\n{}\n", escape(unseen)));
     }
-    if let Some(verdict) = verdict {
-        verdict.notices.iter().for_each(|one| text.push_str(&format!("\n{}\n", notice(one))));
-        if let Some(command) = verdict.next_command.as_deref().filter(|command| *command != "annulus status") {
-            text.push_str(&format!("\nNext: {}\n", escape(command)));
-        }
+    verdict.notices.iter().for_each(|one| text.push_str(&format!("\n{}\n", notice(one))));
+    if let Some(command) = verdict.next_command.as_deref().filter(|command| *command != "annulus status") {
+        text.push_str(&format!("\nNext: {}\n", escape(command)));
     }
     Ok(text)
 }

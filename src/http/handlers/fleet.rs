@@ -10,20 +10,18 @@ use std::time::Duration;
 use annulus_core::cold::ColdSort as _;
 use annulus_core::kv::StoreNames;
 use annulus_core::migration::retirement::Retirement;
-use annulus_core::ring::fleet::{ListedNode, NodeState};
+use annulus_core::ring::fleet::NodeState;
 use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
 
 use super::health::state;
 use super::members::{membership, observers};
 use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::extended::{
-    Durability, FleetDurability, WithDurability, WithObservers, WithRoster, WithValuesHidden, WithVerdict,
-};
 use crate::http::response::{Response, add_store_names, json, json_with_names};
-use crate::http::state::FleetCache;
-use crate::http::types::{Fleet, FleetNode, Health, MemberState, RingSummary, Summary, Verdict};
+use crate::http::state::{FleetCache, FleetQuery};
+use crate::http::types::{Durability, Fleet, FleetNode, Health, MemberState, RingSummary, Summary, Verdict};
 use crate::node::{Node, RingHandle, RingVerdict};
 use crate::task;
 
@@ -48,26 +46,27 @@ const PENDING: &str = "still waiting for the other nodes to respond";
 /// The path requested from each node.
 const PATH: &str = "/api/v1/summary";
 
-/// Another node's response to [`PATH`].
-#[derive(serde::Deserialize)]
+/// The response to [`PATH`]: a node's summary, and the fields that a [`Fleet`] does not repeat for each node.
+#[derive(Serialize, Deserialize)]
 struct SummaryResponse {
     #[serde(flatten)]
-    summary: WithVerdict<Summary>,
-    #[serde(default)]
+    summary: Summary,
+    /// Written by [`json_with_names`].
+    #[serde(default, skip_serializing)]
     store_names: StoreNames,
     durability: Option<Durability>,
-    #[serde(default)]
+    /// Whether the texts that can name keys are hidden (`http.protect_values`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     values_hidden: bool,
+    verdict: Verdict,
 }
 
 impl SummaryResponse {
     /// Hides the texts that the other node has not hidden itself, because it lacks `http.protect_values`.
     fn disclosed(mut self, disclosure: Disclosure) -> Self {
         if !self.values_hidden {
-            self.summary.body = disclosed(self.summary.body, disclosure);
-            if let Some(verdict) = &mut self.summary.verdict {
-                verdict.summary = disclosure.text(std::mem::take(&mut verdict.summary));
-            }
+            self.summary = disclosed(self.summary, disclosure);
+            self.verdict.summary = disclosure.text(self.verdict.summary);
         }
         self
     }
@@ -77,30 +76,25 @@ impl SummaryResponse {
 pub(crate) async fn summary(call: Call) -> Result<Response, ApiError> {
     let node = call.node();
     let disclosure = call.disclosure();
-    let body = WithDurability { body: disclosed(summary_of(node), disclosure), durability: node.durability() };
-    let body = WithValuesHidden { body, values_hidden: disclosure.hides_values() };
-    Ok(json_with_names(&WithVerdict { body, verdict: Some(node.verdict_with(disclosure)) }, node.store_names()))
+    let response = SummaryResponse {
+        summary: disclosed(summary_of(node), disclosure),
+        store_names: node.store_names(),
+        durability: node.durability(),
+        values_hidden: disclosure.hides_values(),
+        verdict: node.verdict_with(disclosure),
+    };
+    Ok(json_with_names(&response, response.store_names))
 }
 
 /// Returns the summaries of all nodes.
 pub(crate) async fn fleet(call: Call) -> Result<Response, ApiError> {
-    let disclosure = call.disclosure();
-    let mut fleet = call.shared.fleet.query(call.node()).await;
-    if disclosure.hides_values() {
-        for one in &mut Arc::make_mut(&mut fleet).nodes {
-            one.summary = one.summary.take().map(|summary| disclosed(summary, disclosure));
-        }
-    }
-    let (verdict, listed) = call.shared.fleet.evaluate(call.node(), &fleet, disclosure);
-    let durability = FleetDurability::clone(&call.shared.fleet.durability.load());
-    let body = WithRoster { fleet: &*fleet, roster: Some(listed), durability };
-    let response = WithVerdict { body, verdict: Some(verdict) };
-    let response = WithObservers { body: response, observers: observers(call.node()) };
+    let query = call.shared.fleet.query(call.node()).await;
+    let fleet = call.shared.fleet.evaluate(call.node(), &query, call.disclosure());
     let names: Vec<_> = fleet.nodes.iter().map(|one| call.shared.fleet.names_of(call.node(), &one.name)).collect();
     if names.iter().all(StoreNames::is_empty) {
-        return Ok(json(&response));
+        return Ok(json(&fleet));
     }
-    let mut response = serde_json::json!(response);
+    let mut response = serde_json::json!(fleet);
     for (index, names) in names.into_iter().enumerate() {
         add_store_names(&mut response["nodes"][index]["summary"], names);
     }
@@ -111,7 +105,7 @@ impl FleetCache {
     /// Queries all nodes, unless the cached result is fresh. Concurrent callers share one query.
     ///
     /// The result has this node's whole summary. Other nodes' summaries are as a client without the token may see them.
-    pub(crate) async fn query(&self, node: &Node) -> Arc<Fleet> {
+    pub(crate) async fn query(&self, node: &Node) -> Arc<FleetQuery> {
         let _turn = self.query_lock.lock().await;
         if let Some(fleet) = self.fresh(node) {
             return fleet;
@@ -129,7 +123,7 @@ impl FleetCache {
                 Some(url) => {
                     let answer = self.client.get_json::<SummaryResponse>(&node.config().http, url, PATH);
                     match tokio::time::timeout_at(deadline, answer).await {
-                        Ok(Ok(response)) => match wrong_responder(node, &member.name, &response.summary.body) {
+                        Ok(Ok(response)) => match wrong_responder(node, &member.name, &response.summary) {
                             None => (Some(response.disclosed(disclosure)), None),
                             error => (None, error),
                         },
@@ -145,19 +139,18 @@ impl FleetCache {
         let mut nodes = Vec::new();
         let mut verdicts = Vec::new();
         let mut store_names = BTreeMap::new();
-        let mut durability = FleetDurability::default();
-        durability.0.extend(node.durability().map(|own| (node.id().to_owned(), own)));
+        let mut durability = BTreeMap::new();
+        durability.extend(node.durability().map(|own| (node.id().to_owned(), own)));
         for (mut peer, response) in responses {
             if let Some(response) = response {
                 store_names.insert(peer.name.clone(), response.store_names);
-                durability.0.extend(response.durability.map(|theirs| (response.summary.body.node.clone(), theirs)));
-                verdicts.extend(response.summary.verdict.map(|verdict| (peer.name.clone(), verdict)));
-                peer.summary = Some(response.summary.body);
+                durability.extend(response.durability.map(|theirs| (response.summary.node.clone(), theirs)));
+                verdicts.push((peer.name.clone(), response.verdict));
+                peer.summary = Some(response.summary);
             }
             nodes.push(peer);
         }
         self.store_names.store(Arc::new(store_names));
-        self.durability.store(Arc::new(durability));
         self.peer_rings.store(Arc::new(unhealthy_rings(verdicts.iter().map(|(_, verdict)| verdict))));
         let worst = verdicts.into_iter().max_by_key(|(name, verdict)| (rank(verdict), Reverse(name.clone())));
         self.worst_peer.store(worst.map(Arc::new));
@@ -165,13 +158,13 @@ impl FleetCache {
         nodes.push(FleetNode { name: own.node.clone(), api: None, summary: Some(own), error: None });
         nodes.cold_sort_by(|a, b| a.name.cmp(&b.name));
         let wrong = describe_problems(&nodes, |name| self.names_of(node, name));
-        let fleet = Arc::new(Fleet { nodes, wrong, unseen });
+        let fleet = Arc::new(FleetQuery { nodes, wrong, unseen, durability });
         self.cached.store(Some(Arc::new((node.env().instant(), fleet.clone()))));
         fleet
     }
 
     /// Like `query`, but returns the previous result if the query is slow, so that a slow node does not delay a page.
-    pub(crate) async fn query_or_cached(&self, node: &Node) -> Arc<Fleet> {
+    pub(crate) async fn query_or_cached(&self, node: &Node) -> Arc<FleetQuery> {
         if let Some(fleet) = self.fresh(node) {
             return fleet;
         }
@@ -185,19 +178,26 @@ impl FleetCache {
         self.younger_than(MAX_STALE, node).unwrap_or_else(|| {
             let own = summary_of(node);
             let own = FleetNode { name: own.node.clone(), api: None, summary: Some(own), error: None };
-            Arc::new(Fleet { nodes: vec![own], wrong: vec![PENDING.to_owned()], unseen: None })
+            Arc::new(FleetQuery { nodes: vec![own], wrong: vec![PENDING.to_owned()], ..FleetQuery::default() })
         })
     }
 
-    /// Returns the fleet's verdict, and the list of all its nodes.
-    pub(crate) fn evaluate(&self, node: &Node, fleet: &Fleet, disclosure: Disclosure) -> (Verdict, Vec<ListedNode>) {
-        let mut verdict = self.verdict(node, fleet, disclosure);
-        let listed = node_list::list(node, fleet, &verdict);
+    /// Completes the result of a query with the fleet's verdict and the list of all its nodes.
+    pub(crate) fn evaluate(&self, node: &Node, query: &FleetQuery, disclosure: Disclosure) -> Fleet {
+        let FleetQuery { mut nodes, wrong, unseen, durability } = query.clone();
+        if disclosure.hides_values() {
+            for one in &mut nodes {
+                one.summary = one.summary.take().map(|summary| disclosed(summary, disclosure));
+            }
+        }
+
+        let mut verdict = self.verdict(node, query, disclosure);
+        let roster = node_list::list(node, &nodes, &verdict);
         // Unlike a ring's verdict, the list also matches members that are not named after their instance.
-        let unreachable = listed.iter().find(|one| one.state == NodeState::Unreachable);
+        let unreachable = roster.iter().find(|one| one.state == NodeState::Unreachable);
         degrade(&mut verdict, unreachable.map(|one| format!("{} is unreachable, and lookups still return it", one.id)));
-        verdict.notices.extend(node_list::unchecked_settings(node, &listed));
-        (verdict, listed)
+        verdict.notices.extend(node_list::unchecked_settings(node, &roster));
+        Fleet { nodes, wrong, unseen, roster, durability, verdict, observers: observers(node) }
     }
 
     /// Lists the uses of the old store, unless the cached list is fresh. Concurrent callers share one scan.
@@ -212,7 +212,7 @@ impl FleetCache {
 
     /// Returns the health verdict of the whole fleet. This is this node's own verdict, unless the other nodes' results
     /// in `fleet` show something worse.
-    fn verdict(&self, node: &Node, fleet: &Fleet, disclosure: Disclosure) -> Verdict {
+    fn verdict(&self, node: &Node, fleet: &FleetQuery, disclosure: Disclosure) -> Verdict {
         let mut verdict = node.verdict_with(disclosure);
         if fleet.wrong == [PENDING] {
             return verdict;
@@ -227,9 +227,7 @@ impl FleetCache {
             verdict.summary = format!("On {name}: {}", worse.summary);
             verdict.next_command = Some("annulus status".to_owned());
         }
-        // Older nodes report no verdict, so also look for faults in each node's summary.
-        let unwell = fleet.nodes.iter().filter(|peer| peer.name != node.id()).find_map(describe_fault);
-        degrade(&mut verdict, fleet.wrong.first().cloned().or(unwell));
+        degrade(&mut verdict, fleet.wrong.first().cloned());
         verdict
     }
 
@@ -243,11 +241,11 @@ impl FleetCache {
         }
     }
 
-    fn fresh(&self, node: &Node) -> Option<Arc<Fleet>> {
+    fn fresh(&self, node: &Node) -> Option<Arc<FleetQuery>> {
         self.younger_than(CACHE_TTL, node)
     }
 
-    fn younger_than(&self, age: Duration, node: &Node) -> Option<Arc<Fleet>> {
+    fn younger_than(&self, age: Duration, node: &Node) -> Option<Arc<FleetQuery>> {
         let said = self.cached.load();
         let (at, fleet) = &**said.as_ref()?;
         (node.env().instant().saturating_duration_since(*at) < age).then(|| fleet.clone())
@@ -282,20 +280,6 @@ fn wrong_responder(node: &Node, name: &str, summary: &Summary) -> Option<String>
              memberlist.advertise_addr and http.advertise"
         )
     })
-}
-
-/// Describes the first fault in a node's summary.
-fn describe_fault(peer: &FleetNode) -> Option<String> {
-    let name = &peer.name;
-    let summary = peer.summary.as_ref()?;
-    if summary.state != "ready" {
-        return Some(format!("{name} is {}", summary.state));
-    }
-    if let Some(problem) = summary.problems.first() {
-        return Some(format!("{name} reports the problem {}", problem.code));
-    }
-    let ring = summary.rings.iter().find(|ring| ring.healthy < ring.instances)?;
-    Some(format!("{name} sees only {} of {} instances of ring {} alive", ring.healthy, ring.instances, ring.name))
 }
 
 /// Orders verdicts from best to worst.
@@ -373,14 +357,6 @@ mod tests {
             preflight: None,
         };
         FleetNode { name: name.to_owned(), api: None, summary: Some(summary), error: None }
-    }
-
-    #[test]
-    fn dead_instance_is_a_fault_even_if_the_node_reports_no_problem() {
-        let mut peer = node("a", "1", StoreKind::Consul);
-        assert_eq!(describe_fault(&peer), None);
-        peer.summary.iter_mut().for_each(|summary| summary.rings[0].healthy = 1);
-        assert_eq!(describe_fault(&peer).as_deref(), Some("a sees only 1 of 2 instances of ring r alive"));
     }
 
     #[test]

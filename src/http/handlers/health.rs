@@ -10,7 +10,6 @@ use tokio::time::timeout;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::extended::WithVerdict;
 use crate::http::response::{Response, buffered, json, text};
 use crate::http::types::Problems;
 use crate::node::{Exit, MetricsFormat, Node, Severity};
@@ -66,8 +65,8 @@ pub(crate) async fn ready(call: Call) -> Result<Response, ApiError> {
 
 pub(crate) async fn problems(call: Call) -> Result<Response, ApiError> {
     let disclosure = call.disclosure();
-    let body = Problems { problems: disclosure.problems(call.node().problems()) };
-    Ok(json(&WithVerdict { body, verdict: Some(call.node().verdict_with(disclosure)) }))
+    let problems = disclosure.problems(call.node().problems());
+    Ok(json(&Problems { problems, verdict: call.node().verdict_with(disclosure) }))
 }
 
 pub(crate) async fn verdict(call: Call) -> Result<Response, ApiError> {

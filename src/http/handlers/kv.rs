@@ -25,7 +25,6 @@ use super::json_form::JsonForm;
 use crate::config::JSON_PREFIX;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::extended::{KeysWithHidden, WithDisks};
 use crate::http::response::{Response, json};
 use crate::http::types::{Deleted, StoreKeys, Written};
 use crate::node::{Concern, Node};
@@ -79,7 +78,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
         (false, false) => store.list(prefix).await?,
     };
     let hidden = if checks_access { application::hidden_prefixes(call.node(), prefix).await? } else { Vec::new() };
-    Ok(json(&KeysWithHidden { visible: StoreKeys { keys }, hidden }))
+    Ok(json(&StoreKeys { keys, hidden }))
 }
 
 pub(crate) async fn get(call: Call) -> Result<Response, ApiError> {
@@ -144,7 +143,7 @@ pub(crate) async fn delete(call: Call) -> Result<Response, ApiError> {
         call.node().check_deletable(key)?;
     }
     let on_disks = await_disks(&call, None, disks, within).await?;
-    Ok(json(&WithDisks { response: Deleted { deleted: true }, on_disks }))
+    Ok(json(&Deleted { deleted: true, on_disks }))
 }
 
 pub(crate) async fn put(call: Call) -> Result<Response, ApiError> {
@@ -158,7 +157,7 @@ pub(crate) async fn put(call: Call) -> Result<Response, ApiError> {
     let edit = Edit::of_request(&call, &*codec, key)?;
     let outcome = apply(call.node(), key, codec, edit, condition).await?;
     let mut response = written(call.node(), key, &outcome).await?;
-    let on_disks = await_disks(&call, Some(&outcome), disks, within).await?;
+    response.on_disks = await_disks(&call, Some(&outcome), disks, within).await?;
     if let Some(concern) = concern {
         let confirmed = call.node().confirm(key, &outcome, concern, within).await;
         let by = confirmed.map_err(|unconfirmed| ApiError::unavailable(unconfirmed.to_string()))?;
@@ -168,7 +167,7 @@ pub(crate) async fn put(call: Call) -> Result<Response, ApiError> {
     if response.version.is_none() && (disks.is_some() || concern.is_some()) {
         response.version = written(call.node(), key, &outcome).await?.version;
     }
-    Ok(json(&WithDisks { response, on_disks }))
+    Ok(json(&response))
 }
 
 async fn await_disks(
@@ -219,7 +218,7 @@ pub(crate) async fn written(node: &Node, key: &str, outcome: &CasOutcome) -> Res
         CasOutcome::Written { version, .. } => (true, Some(*version)),
         CasOutcome::Unchanged => (false, node.store().get(key).await?.map(|entry| entry.version)),
     };
-    Ok(Written { written: is_written, version, confirmed_by: Vec::new() })
+    Ok(Written { written: is_written, version, confirmed_by: Vec::new(), on_disks: Vec::new() })
 }
 
 /// Writes JSON to a key. If `condition` is given, the key must have that version.

@@ -10,13 +10,12 @@ use annulus_core::swim::{Member, ProbeWay, Trailer};
 
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::extended::WithObservers;
 use crate::http::response::{Response, json};
 use crate::http::types::{MemberStatus, MembershipStatus, StoreKind};
 use crate::node::{Members, Node, RingHandle};
 
 pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
-    Ok(json(&WithObservers { body: membership(call.node()), observers: observers(call.node()) }))
+    Ok(json(&membership(call.node())))
 }
 
 /// Returns the names of the observers among the members. An observer also lists its own ID, even without gossip.
@@ -41,6 +40,7 @@ pub(crate) fn membership(node: &Node) -> MembershipStatus {
         zones: members.zones(),
         seeds: node.seeds(),
         unseen: missing_members_note(node),
+        observers: observers(node),
     }
 }
 

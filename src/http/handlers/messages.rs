@@ -1,11 +1,11 @@
 //! Handlers for the gossip message history (`memberlist.message_history_buffer_bytes`).
 
 use annulus_core::kv::gossip::{Contents, RecordedMessage};
+use serde::Serialize;
 
 use super::json_form::JsonForm;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::extended::WithValue;
 use crate::http::response::{Response, json};
 use crate::http::types::{GossipedMessage, Messages, MessagesForgotten};
 use crate::node::Node;
@@ -41,6 +41,15 @@ fn to_response(message: &RecordedMessage) -> GossipedMessage {
     }
 }
 
+/// A [`GossipedMessage`] whose value is serialised without a `serde_json::Value` tree.
+#[derive(Serialize)]
+struct WholeMessage {
+    #[serde(flatten)]
+    message: GossipedMessage,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<JsonForm>,
+}
+
 pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
     let id = call.name("id").parse().map_err(|_| ApiError::bad_request("the message ID must be a number"))?;
@@ -53,7 +62,7 @@ pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
         let value = codec.decode_partly(&pair.value, None).ok()?;
         JsonForm::of(&*codec, &value).ok()
     });
-    Ok(json(&WithValue { message: to_response(&message), value }))
+    Ok(json(&WholeMessage { message: to_response(&message), value }))
 }
 
 pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {

@@ -8,7 +8,6 @@ use annulus_core::sharding::BOARD_CODEC;
 use crate::config::StoreName;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::extended::GuideResponse;
 use crate::http::response::{Response, json, json_with_names};
 use crate::http::types::{GuideOrder, Migration, ParityReport, Progress, RestoreBegun, Solo, StoreKind};
 use crate::node::resolve::{Keep, ResolveError};
@@ -65,7 +64,6 @@ pub(crate) async fn parity(call: Call) -> Result<Response, ApiError> {
 
     let mut report = serde_json::json!(*compared);
     if all_keys {
-        // Earlier releases ignore the parameter.
         report["all_keys"] = true.into();
     }
     let membership = membership_keys(call.node(), &compared);
@@ -171,15 +169,7 @@ pub(crate) async fn guide(call: Call) -> Result<Response, ApiError> {
 
 async fn guide_response(node: &Node) -> Result<Response, ApiError> {
     let status = node.guide_status().await.ok_or_else(|| guide_disabled_error(node))?;
-    Ok(json_with_names(
-        &GuideResponse {
-            status,
-            countdown: node.guide_countdown(),
-            accepts_strict: true,
-            steady_in_ms: node.steady_in_ms(),
-        },
-        node.store_names(),
-    ))
+    Ok(json_with_names(&status, node.store_names()))
 }
 
 pub(crate) async fn lead(call: Call) -> Result<Response, ApiError> {

@@ -6,22 +6,17 @@ use annulus_core::ring::partition::PartitionRing;
 
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::extended::{RingWithHealth, RingsWithHealth};
 use crate::http::response::{Response, json};
-use crate::http::types::{ChangePartition, Forgotten};
+use crate::http::types::{ChangePartition, Forgotten, PartitionRings};
 use crate::node::{Node, PartitionRingError, PartitionRingHandle};
 
-fn with_health(ring: &PartitionRingHandle) -> RingWithHealth {
-    RingWithHealth { status: ring.status(), owner_health: ring.owner_health() }
-}
-
 pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
-    let partition_rings = call.node().partition_rings().iter().map(with_health).collect();
-    Ok(json(&RingsWithHealth { partition_rings }))
+    let partition_rings = call.node().partition_rings().iter().map(PartitionRingHandle::status).collect();
+    Ok(json(&PartitionRings { partition_rings }))
 }
 
 pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
-    Ok(json(&with_health(&ring(call.node(), call.name("name"))?)))
+    Ok(json(&ring(call.node(), call.name("name"))?.status()))
 }
 
 pub(crate) async fn change(call: Call) -> Result<Response, ApiError> {
@@ -45,13 +40,13 @@ pub(crate) async fn change(call: Call) -> Result<Response, ApiError> {
         ring.lock_state(partition, locked).await?;
     }
     wait_until_visible(&ring, partition, &body).await;
-    Ok(json(&with_health(&ring)))
+    Ok(json(&ring.status()))
 }
 
 pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
     let ring = ring(call.node(), call.name("name"))?;
-    Ok(json(&Forgotten { forgotten: forget_owner(&ring, call.name("id")).await? }))
+    Ok(json(&Forgotten { forgotten: forget_owner(&ring, call.name("id")).await?, warning: None }))
 }
 
 /// Removes an owner, and waits briefly for the local ring snapshot to change.

@@ -8,24 +8,21 @@ use annulus_core::ring::{Operation, UnknownOperation, key_hash, parse_hash};
 use crate::config::parse_duration;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::extended::WithWarning;
-use crate::http::extended::rings::{LookupJson, RingJson, RingsJson, ShardJson};
 use crate::http::response::{Response, json};
-use crate::http::types::{Forgotten, Lookup, Owner, ReadOnly, TenantShard};
+use crate::http::types::{Forgotten, Lookup, Owner, ReadOnly, Rings, TenantShard};
 use crate::node::{Node, RingHandle};
 
 /// How long a request waits for a change to appear in the ring.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
-    let status = |ring: &RingHandle| RingJson::new(ring.status(), ring.snapshot().placement());
-    Ok(json(&RingsJson { rings: call.node().rings().iter().map(status).collect() }))
+    Ok(json(&Rings { rings: call.node().rings().iter().map(RingHandle::status).collect() }))
 }
 
 pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
     let ring = ring(call.node(), call.name("name"))?;
     let status = if call.flag("tokens")? { ring.status_with_tokens() } else { ring.status() };
-    Ok(json(&RingJson::new(status, ring.snapshot().placement())))
+    Ok(json(&status))
 }
 
 pub(crate) async fn lookup(call: Call) -> Result<Response, ApiError> {
@@ -33,7 +30,7 @@ pub(crate) async fn lookup(call: Call) -> Result<Response, ApiError> {
     let operation = call.parameter("op").map_or(Ok(Operation::Write), operation)?;
     let key = call.parameter("key");
     let hash = hash_of(key, call.parameter("hash"))?;
-    Ok(json(&LookupJson::from(owners(&ring(call.node(), call.name("name"))?, key, hash, operation)?)))
+    Ok(json(&owners(&ring(call.node(), call.name("name"))?, key, hash, operation)?))
 }
 
 /// Returns the hash to look up, from exactly one of the parameters `key` and `hash`.
@@ -80,7 +77,7 @@ pub(crate) async fn shard(call: Call) -> Result<Response, ApiError> {
     let lookback = lookback.map_err(|error| ApiError::bad_request(format!("lookback: {error}")))?;
     let shard = ring.shuffle_shard_with_lookback(tenant, size, lookback);
     let instances = shard.instances().map(Owner::of).collect();
-    Ok(json(&ShardJson::from(TenantShard { tenant: tenant.to_owned(), instances })))
+    Ok(json(&TenantShard { tenant: tenant.to_owned(), instances }))
 }
 
 /// Makes this node's instance read-only.
@@ -103,13 +100,13 @@ async fn set_read_only(call: Call, read_only: bool) -> Result<Response, ApiError
         ApiError::unavailable("the change is not in the ring yet; it takes effect once the store accepts the write")
     })?;
     done.map_err(|error| ApiError::conflict(error.to_string()))?;
-    Ok(json(&WithWarning { outcome: ReadOnly { read_only }, warning: ring.read_only_warning() }))
+    Ok(json(&ReadOnly { read_only, warning: ring.read_only_warning() }))
 }
 
 pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {
     let forgotten = ring(call.node(), call.name("name"))?.forget(call.name("id")).await?;
     let warning = tombstone_warning(call.node()).filter(|_| forgotten);
-    Ok(json(&WithWarning { outcome: Forgotten { forgotten }, warning }))
+    Ok(json(&Forgotten { forgotten, warning }))
 }
 
 /// Returns a warning if forgetting an instance through this node writes a tombstone to Consul or etcd. Other programs

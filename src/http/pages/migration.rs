@@ -21,7 +21,8 @@ use crate::http::error::ApiError;
 use crate::http::handlers::members::observers;
 use crate::http::handlers::migration;
 use crate::http::response::Response;
-use crate::http::types::{Fleet, FleetNode, GuidedMove, MigrationStatus, Preflight, Rollback, StoreKind};
+use crate::http::state::FleetQuery;
+use crate::http::types::{FleetNode, GuidedMove, MigrationStatus, Preflight, Rollback, StoreKind};
 use crate::node::Node;
 
 /// Returns the caption shown under a stage's name.
@@ -162,7 +163,7 @@ fn progress_bar(status: &MigrationStatus, now: Stage, stores: StoreNames) -> Mar
 
 /// Returns everything that blocks the flip: the blockers in the fleet's verdict, and each node that returned no
 /// preflight result.
-fn flip_blockers(call: &Call, fleet: &Fleet) -> Blockers {
+fn flip_blockers(call: &Call, fleet: &FleetQuery) -> Blockers {
     let reason = |node: &FleetNode| match (&node.summary, &node.error) {
         (_, Some(error)) => Some(format!("The node {error}")),
         (Some(said), None) if said.preflight.is_none() => {
@@ -241,7 +242,7 @@ fn final_config(node: &Node, status: &MigrationStatus) -> String {
 
 /// Renders the gates that block the flip on any node. Gates that are open on all checked nodes go in a collapsed
 /// section.
-fn gates(own: &Preflight, fleet: &Fleet, blockers: &Blockers, stores: StoreNames) -> Markup {
+fn gates(own: &Preflight, fleet: &FleetQuery, blockers: &Blockers, stores: StoreNames) -> Markup {
     let checked = || fleet.nodes.iter().filter_map(|node| node.summary.as_ref()?.preflight.as_ref());
     // `blockers` comes from the fleet query, which may be older than `own`. Also list the gates that are
     // closed in `own` but missing from `blockers`.

@@ -13,7 +13,6 @@ use super::{migration, partitions, rings, shards};
 use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
-use crate::http::extended::FleetDurability;
 use crate::http::handlers::fleet::node_list::queried;
 use crate::http::response::Response;
 use crate::http::types::{Fleet, FleetNode};
@@ -25,9 +24,10 @@ const MAX_ROWS: usize = 200;
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let node = call.node();
     let root = call.root();
-    let fleet = call.shared.fleet.query_or_cached(node).await;
+    let query = call.shared.fleet.query_or_cached(node).await;
     let disclosure = call.disclosure();
-    let (verdict, listed) = call.shared.fleet.evaluate(node, &fleet, disclosure);
+    let fleet = call.shared.fleet.evaluate(node, &query, disclosure);
+    let verdict = &fleet.verdict;
     let partitioned = node.partition_rings();
     let troubled = other_nodes_with_problems(node, &fleet);
     let findings = html! {
@@ -41,7 +41,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         div.split {
             (changes::card(node, disclosure))
             div {
-                (next_command(&verdict, troubled.is_empty() && fleet.wrong.is_empty()))
+                (next_command(verdict, troubled.is_empty() && fleet.wrong.is_empty()))
                 (problems(node, root, disclosure))
                 @for notice in &verdict.notices { p.notice { strong { "Notice: " } (message(&notice.text)) } }
             }
@@ -50,11 +50,11 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         @if !partitioned.is_empty() { (partitions::rings(&partitioned, root)) }
         (shards::summary(node, root))
         div.split {
-            (card("nodes", "Nodes", &nodes(node, &fleet, &listed, &call.shared.fleet.durability.load())))
+            (card("nodes", "Nodes", &nodes(node, &fleet)))
             (card("this-node", "This node", &facts(node, root)))
         }
     };
-    Ok(page_with_verdict(&call, "", "Overview", &verdict, &body))
+    Ok(page_with_verdict(&call, "", "Overview", verdict, &body))
 }
 
 fn has_problems(node: &FleetNode) -> bool {
@@ -112,12 +112,12 @@ fn problems(node: &Node, root: &str, disclosure: Disclosure) -> Markup {
 }
 
 /// Renders the table of nodes. Nodes that need attention come first.
-fn nodes(own: &Node, fleet: &Fleet, listed: &[ListedNode], durability: &FleetDurability) -> Markup {
-    let has_disks = durability.has_disks();
+fn nodes(own: &Node, fleet: &Fleet) -> Markup {
+    let has_disks = fleet.has_disks();
     let mut columns = vec!["Node", "State", "Problems", "Version"];
     columns.extend(has_disks.then_some("Disk"));
-    let result = |node: &ListedNode| queried(fleet, node.member.as_ref()?);
-    let mut nodes: Vec<_> = listed.iter().map(|node| (node, result(node))).collect();
+    let result = |node: &ListedNode| queried(&fleet.nodes, node.member.as_ref()?);
+    let mut nodes: Vec<_> = fleet.roster.iter().map(|node| (node, result(node))).collect();
     nodes.cold_sort_by_key(|(node, result)| {
         (!node.state.is_faulty(), node.dead_in.is_empty(), !result.is_some_and(has_problems))
     });
@@ -142,7 +142,7 @@ fn nodes(own: &Node, fleet: &Fleet, listed: &[ListedNode], durability: &FleetDur
                         td { (badge(tone, visible(&summary.state))) (expired_heartbeats(node)) }
                         td { @if problems > 0 { (badge(Tone::Warn, problems)) } @else { "none" } }
                         td { (visible(&summary.version)) }
-                        @if has_disks { td { (durability.disk(&summary.node)) } }
+                        @if has_disks { td { (fleet.describe_disk(&summary.node)) } }
                     },
                 }
             }
@@ -150,7 +150,7 @@ fn nodes(own: &Node, fleet: &Fleet, listed: &[ListedNode], durability: &FleetDur
     };
     html! {
         (table("Nodes", &columns, &rows))
-        @if let Some(export) = durability.last_export() { p.quiet { (export) } }
+        @if let Some(export) = fleet.describe_last_export() { p.quiet { (export) } }
         @if nodes.len() > MAX_ROWS { p.quiet { code { "annulus status" } " lists all " (nodes.len()) " nodes." } }
         @if let Some(unseen) = &fleet.unseen { p.quiet { "Note: " (message(unseen)) "." } }
     }

@@ -6,9 +6,13 @@ use serde_json::Value;
 
 /// The response to `GET /api/v1/kv`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct StoreKeys {
     /// The keys, sorted.
     pub keys: Vec<String>,
+    /// The prefixes under which access rules may hide further keys, if the request used `hidden`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hidden: Vec<String>,
 }
 
 /// The response of `/api/v1/catch-up`. `waiting` and `problems` are empty if the node has caught up.
@@ -26,6 +30,7 @@ pub struct CatchUp {
 
 /// The response to `GET /api/v1/kv/{key}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct StoreEntry {
     /// The key.
     pub key: String,
@@ -39,6 +44,7 @@ pub struct StoreEntry {
 
 /// An event of a key watch. A watch sends the current value first, then each change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct StoreChange {
     /// The key.
     pub key: String,
@@ -50,6 +56,7 @@ pub struct StoreChange {
 
 /// The response to `PUT /api/v1/kv/{key}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Written {
     /// Whether the write changed the value.
     pub written: bool,
@@ -58,18 +65,26 @@ pub struct Written {
     /// The other nodes that confirmed the write, if the request used `confirm`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub confirmed_by: Vec<String>,
+    /// The members whose disks confirmed the write, if the request used `disks`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub on_disks: Vec<String>,
 }
 
 /// The response to `DELETE /api/v1/kv/{key}`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Deleted {
     /// Always `true`, whether or not the key existed.
     pub deleted: bool,
+    /// The members whose disks confirmed the delete, if the request used `disks`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub on_disks: Vec<String>,
 }
 
 /// The response to `GET /api/v1/messages`: recent gossip messages about keys, newest first, at most 1,000 per
 /// direction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Messages {
     /// Messages that this node sent.
     pub sent: Vec<GossipedMessage>,
@@ -79,6 +94,7 @@ pub struct Messages {
 
 /// The part of a gossip message that concerns one key. Also the response to `GET /api/v1/messages/{id}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct GossipedMessage {
     /// A sequence number, shared between sent and received messages.
     pub id: u64,
@@ -108,6 +124,7 @@ pub struct GossipedMessage {
 
 /// The response to `DELETE /api/v1/messages`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct MessagesForgotten {
     /// Always `true`.
     pub forgotten: bool,
@@ -119,7 +136,7 @@ pub struct MessagesForgotten {
 pub struct Imported {
     /// The result for each key, in the order of the backup.
     pub keys: Vec<super::ImportedKey>,
-    /// The needed and the free capacity. Present in a dry run, since release 0.1.4.
+    /// The needed and the free capacity. Present in a dry run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capacity: Option<super::ImportCapacity>,
 }

@@ -1,7 +1,7 @@
 //! Facts about a node that the verdict on a fleet compares.
 //!
-//! [`Preflight`](super::Preflight) is a released type and cannot gain fields, so these facts travel as gates that are
-//! always open. Earlier releases compare the gates' reasons as text, which must therefore never be reworded.
+//! The facts travel as gates that are always open, because nodes and commands of release 0.1.6 read them from there.
+//! The gates' reasons are parsed, and must therefore not be reworded.
 
 use annulus_core::kv::StoreName;
 use annulus_core::migration::Gate;
@@ -14,7 +14,7 @@ const RUNTIME_PREFIX: &str = "loaded content ";
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Facts {
     pub(super) is_observer: bool,
-    /// `None` if the node has loaded no runtime file, or runs a release that does not report its content.
+    /// `None` if the node has loaded no runtime file.
     pub(super) runtime_content: Option<RuntimeContent>,
     /// `None` if both stores are built in.
     pub(super) custom_stores: Option<StorePair>,
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn facts_travel_as_the_sentences_that_earlier_releases_compare() {
+    fn facts_travel_as_the_sentences_that_other_nodes_parse() {
         let content = RuntimeContent { hash: "00ff".to_owned() };
         let stores = StorePair::new(["redis", "postgres"].map(|name| name.parse().expect("a valid name")));
         let gates = [content.to_gate(), stores.to_gate()];

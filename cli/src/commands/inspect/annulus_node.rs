@@ -30,13 +30,11 @@ const NO_VERDICT: &str = "These are Annulus nodes. For a verdict on their migrat
 pub(super) struct NodeConfig {
     kv: KvSection,
     rings: Vec<RingSection>,
-    #[serde(default)]
     partition_rings: Vec<IgnoredAny>,
 }
 
 #[derive(Deserialize)]
 struct KvSection {
-    #[serde(default)]
     root: String,
     prefix: String,
 }

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use annulus::JSON_PREFIX;
-use annulus::http::extended::KeysWithHidden;
-use annulus::http::types::Deleted;
+use annulus::http::types::{Deleted, StoreKeys};
 use annulus_core::kv::pair::check_key;
 use annulus_core::plural::count;
 use anyhow::{Result, ensure};
@@ -13,7 +12,7 @@ use reqwest::{Method, StatusCode};
 use serde::Serialize;
 
 use super::progress::Progress;
-use super::{Disks, explain_unknown_recursion, on_disks, path, prefix_path};
+use super::{Disks, on_disks, path, prefix_path};
 use crate::client::retries::with_backoff;
 use crate::client::{ApiResponse, Client, NodeError};
 use crate::output::{Format, escape, key_name};
@@ -48,7 +47,7 @@ impl DeleteArgs {
             return self.delete_prefix(client, output).await;
         }
         let response = self.delete(client, &self.key).await?;
-        output.print(&response, || format!("{} is now absent{}", key_name(&self.key), on_disks(&response)))
+        output.print(&response, || format!("{} is now absent{}", key_name(&self.key), on_disks(&response.on_disks)))
     }
 
     async fn delete(&self, client: &Client, key: &str) -> Result<ApiResponse<Deleted>> {
@@ -75,16 +74,10 @@ impl DeleteArgs {
     async fn select(&self, client: &Client) -> Result<Report> {
         let path = prefix_path(&self.key);
         let all = list(client, &path).await?;
-        let path = format!("{path}&{ONLY_VALUES}");
-        let values = match list(client, &format!("{path}&hidden=true")).await {
-            // Release 0.1.5 cannot check for hidden keys.
-            Err(error) if NodeError::has_status(&error, StatusCode::BAD_REQUEST) => list(client, &path).await,
-            values => values,
-        };
-        let values = values.map_err(explain_unknown_recursion)?;
+        let values = list(client, &format!("{path}&{ONLY_VALUES}&hidden=true")).await?;
 
-        let deleted = values.visible.keys.clone();
-        let kept = all.visible.keys.iter().filter(|key| deleted.binary_search(key).is_err()).cloned().collect();
+        let deleted = values.keys.clone();
+        let kept = all.keys.iter().filter(|key| deleted.binary_search(key).is_err()).cloned().collect();
         Ok(Report { dry_run: self.dry_run, deleted, kept, failed: BTreeMap::new(), hidden: values.hidden.clone() })
     }
 
@@ -95,7 +88,7 @@ impl DeleteArgs {
             return Ok(Vec::new());
         }
         let path = format!("{}&{ONLY_VALUES}&deleted=true", prefix_path(&self.key));
-        Ok(list(client, &path).await?.visible.keys.clone())
+        Ok(list(client, &path).await?.keys.clone())
     }
 
     /// Returns the keys that cannot be deleted, with the causes. Stops at an error that would fail other keys too.
@@ -111,7 +104,7 @@ impl DeleteArgs {
                     Err(error) => {
                         let done = progress.done() - failed.len();
                         let total = count(keys.len(), "key");
-                        return Err(explain_unknown_recursion(error).context(format!(
+                        return Err(error.context(format!(
                             "the delete stopped at {key:?}, with {done} of {total} complete, and can be repeated"
                         )));
                     }
@@ -140,7 +133,7 @@ impl DeleteArgs {
     }
 }
 
-async fn list(client: &Client, path: &str) -> Result<ApiResponse<KeysWithHidden>> {
+async fn list(client: &Client, path: &str) -> Result<ApiResponse<StoreKeys>> {
     with_backoff(RETRIES, || client.get(path)).await
 }
 

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 
 use super::consul_json::{ConsulEncoder, ConsulKey};
 use super::progress::Progress;
-use super::{explain_missing_route, raw};
+use super::raw;
 use crate::client::{Client, encode};
 use crate::output::log::print_stderr;
 
@@ -91,9 +91,9 @@ impl<'a> Export<'a> {
     async fn read_node(&mut self, client: &Client) -> Result<()> {
         let ExportArgs { prefix, partial, format, dry_run, .. } = self.args;
         let path = format!("/api/v1/export?prefix={}&partial={partial}", encode(prefix));
-        let mut download = client.download(&path).await.map_err(explain_missing_route)?;
+        let mut download = client.download(&path).await?;
 
-        // A terminal never gets the node's bytes, because older releases leave control characters in names.
+        // A terminal never gets the node's bytes, which could contain control characters.
         let is_copied = *format == FileFormat::Annulus && !io::stdout().is_terminal();
         let unusable = || format!("the response of {} is unusable", client.url());
         let mut decoder = Decoder::default();
@@ -112,7 +112,7 @@ impl<'a> Export<'a> {
         }
 
         if *format == FileFormat::Annulus && !partial && !dry_run {
-            // The backup is good even if its time is not recorded, as by release 0.1.3.
+            // The backup is good even if its time is not recorded.
             let _ = client.download(&format!("{path}&saved=true")).await;
         }
         Ok(())

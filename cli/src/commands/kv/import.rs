@@ -12,9 +12,9 @@ use reqwest::Method;
 use super::backup_file::BackupRecords;
 use super::import_report::Report;
 use super::progress::Progress;
+use super::raw;
 use super::raw_file::RawFile;
 use super::saved_file::SavedFile;
-use super::{explain_missing_route, explain_unknown_parameter, raw};
 use crate::client::Client;
 use crate::output::Format;
 use crate::output::log::print_stderr;
@@ -87,17 +87,15 @@ impl ImportArgs {
     }
 
     async fn send(&self, client: &Client, source: &mut Source, keys: usize, dry_run: bool) -> Result<Report> {
-        // Release 0.1.3 rejects these two parameters, even if they are false.
-        let merge = if self.merge { "&merge=true" } else { "" };
-        let raw = if self.into.is_some() { "&raw=true" } else { "" };
-        let path = format!("/api/v1/import?overwrite={}&dry_run={dry_run}{merge}{raw}", self.overwrite);
+        let Self { overwrite, merge, .. } = self;
+        let raw = self.into.is_some();
+        let path = format!("/api/v1/import?overwrite={overwrite}&dry_run={dry_run}&merge={merge}&raw={raw}");
         let mut progress = Progress::new(if dry_run { "checking" } else { "importing" }, Some(keys));
         let mut report = Report::new(dry_run, source.warnings());
 
         let mut records = source.records()?;
         while let Some(batch) = next_batch(&mut records)? {
-            let response = client.request_within::<Imported>(REQUEST_TIMEOUT, Method::POST, &path, Some(batch)).await;
-            let response = response.map_err(explain_missing_route).map_err(explain_unknown_parameter)?;
+            let response = client.request_within::<Imported>(REQUEST_TIMEOUT, Method::POST, &path, Some(batch)).await?;
             report.add_batch(&response);
             progress.advance(response.keys.len());
             if dry_run && progress.done() < keys {

@@ -71,7 +71,7 @@ impl Report {
         let Some(capacity) = self.capacity else {
             print_stderr(
                 "warning: it is unknown whether the keys fit memberlist.max_keys and memberlist.max_bytes, because \
-                 the node is older than release 0.1.4",
+                 the node did not report its capacity",
             );
             return Ok(());
         };

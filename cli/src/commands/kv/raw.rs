@@ -7,20 +7,20 @@ use annulus::http::MAX_BODY;
 use annulus::http::types::Written;
 use anyhow::{Result, ensure};
 
-use super::{explain_unknown_parameter, path};
+use super::path;
 use crate::client::{ApiResponse, Client};
 use crate::input;
 use crate::output::{Format, escape};
 
 pub(super) async fn get(client: &Client, key: &str, output: Format) -> Result<()> {
     check_output(output)?;
-    let bytes = client.bytes(&format!("{}?raw=true", path(key)?)).await.map_err(explain_unknown_parameter)?;
+    let bytes = client.bytes(&format!("{}?raw=true", path(key)?)).await?;
     print(&bytes)
 }
 
 pub(super) async fn put(client: &Client, path: &str, value: String) -> Result<ApiResponse<Written>> {
     let bytes = if value == "-" { input::bytes(None, MAX_BODY as u64)? } else { value.into_bytes() };
-    client.put_bytes(path, bytes).await.map_err(explain_unknown_parameter)
+    client.put_bytes(path, bytes).await
 }
 
 /// Returns `prefix` with a final slash. Fails unless raw values can be stored under it.

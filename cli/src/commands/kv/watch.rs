@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::json;
 
-use super::{explain_unknown_parameter, explain_unknown_recursion, path, prefix_path, raw};
+use super::{path, prefix_path, raw};
 use crate::client::Client;
 use crate::output::log::print_stderr;
 use crate::output::{Format, compact_json, key_name};
@@ -35,8 +35,7 @@ impl WatchArgs {
             path += "&raw=true";
         }
 
-        let explain = if self.recurse { explain_unknown_recursion } else { explain_unknown_parameter };
-        let mut changes = client.stream(&path).await.map_err(explain)?;
+        let mut changes = client.stream(&path).await?;
         loop {
             let change: StoreChange = changes.next().await?;
             if self.raw {
@@ -49,7 +48,7 @@ impl WatchArgs {
         }
     }
 
-    fn print_raw(&self, StoreChange { key, version, value }: &StoreChange) -> Result<()> {
+    fn print_raw(&self, StoreChange { key, version, value, .. }: &StoreChange) -> Result<()> {
         if version.is_none() {
             print_stderr(&format!("there is no key {key:?}"));
             return Ok(());

@@ -6,12 +6,11 @@ use annulus::http::types::GuideOrder;
 use annulus::migration::{Inventory, Stage};
 use annulus_core::plural::count;
 use indicatif::HumanBytes;
-use reqwest::StatusCode;
 use serde::Serialize;
 
 use super::progress;
 use super::waits::UsualWaits;
-use crate::client::{Client, NodeError};
+use crate::client::Client;
 use crate::output::escape;
 
 /// Estimated duration of a step: three decisions, each acknowledged by every node.
@@ -29,14 +28,10 @@ pub(super) struct Estimate {
 
 impl Estimate {
     pub(super) async fn fetch(client: &Client) -> Self {
-        let error = match progress::get::<Inventory>(client, "/api/v1/migration/inventory").await {
-            Ok(inventory) => return Self { inventory: Some(Inventory::clone(&inventory)), inventory_error: None },
-            Err(error) if NodeError::has_status(&error, StatusCode::NOT_FOUND) => {
-                "this node cannot measure it; query a node of a later release".to_owned()
-            }
-            Err(error) => format!("{error:#}"),
-        };
-        Self { inventory: None, inventory_error: Some(error) }
+        match progress::get::<Inventory>(client, "/api/v1/migration/inventory").await {
+            Ok(inventory) => Self { inventory: Some(Inventory::clone(&inventory)), inventory_error: None },
+            Err(error) => Self { inventory: None, inventory_error: Some(format!("{error:#}")) },
+        }
     }
 
     pub(super) fn is_too_large(&self) -> bool {

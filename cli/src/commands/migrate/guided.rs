@@ -7,7 +7,6 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
 use annulus::config::{format_duration, parse_duration};
-use annulus::http::extended::GuideResponse;
 use annulus::http::types::{GuideOrder, GuideStatus, Rings};
 use annulus::kv::StoreNames;
 use annulus::migration::{Countdown, Epoch, Stage, Step};
@@ -25,7 +24,6 @@ use super::health_check::Check;
 use super::plan::{MigrationPlan, manual_steps};
 use super::position::Position;
 use super::preflight::gate_warnings;
-use super::remaining_steps;
 use super::retirement::{self, WithRetirement};
 use crate::client::{ApiResponse, Client, NodeArgs};
 use crate::output::log::print_stderr;
@@ -143,7 +141,7 @@ impl LeadArgs {
     ) -> anyhow::Result<ExitCode> {
         let client = target.client()?;
         if goal >= Stage::Sealed {
-            let status: ApiResponse<GuideResponse> = client.get(PATH).await?;
+            let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
             let stage = Position::read(&client, &status, goal).await?.stage;
             // The node checks this too, but only after the question, and not in a dry run.
             check_sequence(stage, goal).map_err(anyhow::Error::msg)?;
@@ -276,7 +274,7 @@ async fn follow(
             called_back = true;
             goal = Some(stage);
         }
-        let status: ApiResponse<GuideResponse> = match client.get(PATH).await {
+        let status: ApiResponse<GuideStatus> = match client.get(PATH).await {
             // Tolerate a briefly unresponsive node, so that the health check keeps running.
             Err(_) if heard.is_some_and(|heard: Instant| heard.elapsed() < UNRESPONSIVE_TIMEOUT) => {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -419,15 +417,13 @@ fn text(status: &GuideStatus, names: StoreNames) -> String {
         table.row([cell(node), cell("not seen"), cell("")]);
     }
     let mut text = table.into_text();
-    let mut steps = status.next_steps.clone();
     if let Some(epoch) = &status.epoch {
-        steps = remaining_steps(&steps, epoch.stage, [epoch.from, epoch.to].map(|store| names.of(store)));
         text += &manual_steps(status, (epoch.from, epoch.to), epoch.stage, names);
         if epoch.stage != epoch.goal || !epoch.reason.is_empty() {
             text += &format!("reason from {}: {}\n", escape(&epoch.issuer), escape(&epoch.reason));
         }
     }
-    for (step, word) in steps.iter().zip(["next"].into_iter().chain(std::iter::repeat("or"))) {
+    for (step, word) in status.next_steps.iter().zip(["next"].into_iter().chain(std::iter::repeat("or"))) {
         text += &format!("{word}: {}\n", escape(step));
     }
     text

@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use annulus::config::{StoreKind, TokenStrategy, format_duration, parse_duration};
-use annulus::http::extended::GuideResponse;
 use annulus::http::types::{GuideLog, GuideOrder, GuideStatus, Preflight, Rings, StoreKeys};
 use annulus::kv::StoreNames;
 use annulus::migration::{Blocker, FlipVerdict, Objection, ParityReport, Retirement, Stage};
@@ -187,7 +186,7 @@ impl MigrationPlan {
     /// step.
     pub(crate) async fn build(client: &Client, order: GuideOrder, checked: Duration) -> anyhow::Result<Self> {
         let goal = order.goal;
-        let guide: ApiResponse<GuideResponse> = client.get("/api/v1/migration/guide").await?;
+        let guide: ApiResponse<GuideStatus> = client.get("/api/v1/migration/guide").await?;
         if let Some(reason) = guide.fleet.misnamed(&order.canary, &order.overrides) {
             anyhow::bail!("{}", escape(&reason));
         }

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use annulus::http::types::Preflight;
-use annulus::migration::{Blocker, FlipVerdict, Gate, GateState, ParityReport, Phase, Stage};
+use annulus::migration::{Blocker, FlipVerdict, Gate, GateState, ParityReport, Stage};
 use annulus_core::migration::gate_table::{OTHERS, PARITY, RESPONSE, blocks_flip, check_override};
 use anyhow::Context as _;
 use serde::Serialize;
@@ -12,7 +12,7 @@ use super::guided::with_next_steps;
 use super::progress;
 use crate::client::{ApiResponse, Client, FleetArgs, NodeArgs, NodeError};
 use crate::output::table::Table;
-use crate::output::{Format, cell, escape, rollback, stage};
+use crate::output::{Format, cell, escape, rollback};
 
 pub(super) const PATH: &str = "/api/v1/migration/preflight";
 
@@ -97,7 +97,7 @@ pub(super) fn unfinished_comparison(error: &anyhow::Error) -> Option<Blocker> {
 }
 
 fn has_flipped(node: &Preflight) -> bool {
-    node.stage.map_or(node.phase == Phase::Flipped, |stage| stage >= Stage::Flipped)
+    node.stage >= Stage::Flipped
 }
 
 fn results(nodes: &[ApiResponse<Preflight>]) -> Vec<&Preflight> {
@@ -135,7 +135,7 @@ fn text(fleet: &FleetReport) -> String {
         };
         table.row([
             cell(&node.node),
-            cell(stage(node)),
+            cell(node.stage),
             cell(node.store_names().of(node.primary)),
             cell(node.store_names().of(node.to)),
             format!("{open} of {} open{unknown}", node.gates.len()),
@@ -168,7 +168,8 @@ mod tests {
     fn node(name: &str, open: bool, primary: &str, members: &[&str]) -> Preflight {
         let answer = json!({
             "node": name, "primary": primary, "to": "etcd", "version": "1", "rings": {}, "runtime_config_hash": "",
-            "runtime_config_healthy": true, "phase": "dual", "safe": open, "pending_flip": null, "members": members,
+            "runtime_config_healthy": true, "phase": "dual", "stage": "dual",
+            "safe": open, "pending_flip": null, "members": members,
             "rollback": { "state": "safe" }, "gates": [{ "name": "outbox", "open": open, "reason": "3 keys wait" }],
         });
         serde_json::from_value(answer).unwrap()

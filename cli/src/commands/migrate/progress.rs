@@ -25,7 +25,7 @@ pub(super) async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> any
     }
 }
 
-/// Returns the node's progress, or `None` if the node does not respond or runs an earlier release.
+/// Returns the node's progress, or `None` if the node does not respond.
 pub(super) async fn fetch(client: &Client) -> Option<MigrationProgress> {
     client.get::<MigrationProgress>("/api/v1/migration/progress").await.ok().map(|progress| *progress)
 }

@@ -120,25 +120,11 @@ impl Resolver<'_> {
         }
     }
 
-    /// Resolves the listed keys. A node of an earlier release names only the first keys, and must then compare again.
-    /// Never changes more keys than the first comparison counted, so it ends even while writers cause new differences.
+    /// Resolves the readable keys of one comparison.
     async fn all(&mut self, mut found: Differences) -> anyhow::Result<()> {
-        let limit = found.total();
-        let mut tried = BTreeSet::new();
-        loop {
-            let untried = found.readable().filter(|key| !tried.contains(*key));
-            let batch: BTreeSet<String> = untried.take(limit - tried.len()).cloned().collect();
-            if batch.is_empty() {
-                break;
-            }
-            self.each(&batch, RETRIES).await?;
-            if found.unlisted == 0 {
-                batch.iter().filter(|key| !self.report.failed.contains_key(*key)).for_each(|key| found.remove(key));
-                break;
-            }
-            tried.extend(batch);
-            found = Differences::read(self.client, &BTreeSet::new()).await?;
-        }
+        let keys: BTreeSet<String> = found.readable().cloned().collect();
+        self.each(&keys, RETRIES).await?;
+        keys.iter().filter(|key| !self.report.failed.contains_key(*key)).for_each(|key| found.remove(key));
         self.report.remaining = Some(found);
         Ok(())
     }
@@ -198,7 +184,7 @@ struct Report {
     failed: BTreeMap<String, String>,
     /// The number of differing keys that a dry run of `--all` leaves out.
     not_planned: usize,
-    /// The keys of the last comparison that `--all` did not resolve.
+    /// The differing keys that `--all` did not resolve.
     remaining: Option<Differences>,
 }
 
@@ -214,10 +200,7 @@ impl Report {
         text +=
             &if self.dry_run { format!("dry run: would change {changed}\n") } else { format!("changed {changed}\n") };
         if self.not_planned > 0 {
-            text += &format!(
-                "NOT SHOWN: up to {} that the node did not name or cannot read. --all includes the readable ones.\n",
-                count(self.not_planned, "more key")
-            );
+            text += &format!("NOT SHOWN: {} that the node cannot read.\n", count(self.not_planned, "more key"));
         }
         if let Some(remaining) = self.remaining.as_ref().filter(|remaining| remaining.total() > 0) {
             text += &format!("STILL DIFFERENT:\n{}", remaining.text());

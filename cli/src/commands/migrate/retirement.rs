@@ -5,10 +5,9 @@ use annulus::kv::StoreName;
 use annulus::migration::Retirement;
 use annulus_core::migration::data_loss;
 use annulus_core::migration::retirement::Survey;
-use reqwest::StatusCode;
 use serde::Serialize;
 
-use crate::client::{Client, NodeError};
+use crate::client::Client;
 use crate::output::escape;
 
 /// A command's JSON output, extended with the uses of the old store.
@@ -24,9 +23,6 @@ pub(super) struct WithRetirement<'a, T> {
 pub(super) async fn fetch(client: &Client, old: StoreName) -> Retirement {
     let reason = match client.get::<Retirement>("/api/v1/migration/retirement").await {
         Ok(retirement) => return Retirement::clone(&retirement),
-        Err(error) if NodeError::has_status(&error, StatusCode::NOT_FOUND) => {
-            "this node does not report leases; query a node of a later release".to_owned()
-        }
         Err(error) => format!("the node did not list the uses: {error:#}"),
     };
     Survey { errors: [reason].into(), data_loss: data_loss::unreported(), ..Survey::default() }.evaluate(old)

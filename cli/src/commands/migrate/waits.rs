@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use annulus::http::extended::GuideResponse;
-use annulus::http::types::GuideOrder;
+use annulus::http::types::{GuideOrder, GuideStatus};
 use annulus::migration::Stage;
 use annulus_core::migration::gate_table::{HEARTBEATS, PROPAGATION, STEADY};
 
@@ -30,14 +29,14 @@ pub(super) struct Timing {
 
 impl UsualWaits {
     /// Returns the waits of an order for a fleet that is at `stage`.
-    pub(super) fn of(guide: &GuideResponse, stage: Stage, order: &GuideOrder, timing: &Timing) -> Self {
+    pub(super) fn of(guide: &GuideStatus, stage: Stage, order: &GuideOrder, timing: &Timing) -> Self {
         // Nodes report only the gates of their next step.
         let is_closed = |gate: &str| guide.fleet.nodes.values().flatten().any(|ack| ack.closed.contains_key(gate));
         let wait = |gate: &str, applies: bool, duration: Duration| {
             if applies && !order.back && !order.overrides.contains_key(gate) { duration } else { Duration::ZERO }
         };
-        // An earlier release does not report the time left, and another node may have started later than this one.
-        let steady_in = guide.steady_in_ms.filter(|left| *left > 0 || !is_closed(STEADY));
+        // Another node may have started later than this one.
+        let steady_in = Some(guide.steady_in_ms).filter(|left| *left > 0 || !is_closed(STEADY));
         let is_before_shadow = stage < Stage::Shadow;
         Self {
             beacon: wait(PROPAGATION, guide.fleet.nodes.len() > 1, BEACON_WAIT),

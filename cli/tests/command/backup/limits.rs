@@ -1,4 +1,4 @@
-//! Imports and exports at a node's limits, and with a node of release 0.1.3.
+//! Imports and exports at a node's limits.
 
 use std::net::TcpListener;
 
@@ -82,20 +82,17 @@ async fn an_export_takes_its_stream_slot_before_it_checks_the_keys() {
 }
 
 #[test]
-fn an_older_node_is_named_as_the_cause() {
-    let run = |arguments: &str, status, body, code, message| {
+fn missing_capacity_is_unknown_and_a_rejected_parameter_points_to_the_version() {
+    for (status, body, code, message) in [
+        ("200 OK", r#"{"keys":[]}"#, 0, "unknown whether"),
+        ("400 Bad Request", r#"{"error":"unknown parameter"}"#, 1, "another version of annulus"),
+    ] {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut command = annulus_command();
-        command.args(arguments.split(' ')).arg("--node").arg(listener.local_addr().unwrap().to_string());
+        command.args(["kv", "import", "backup-v1.jsonl", "--dry-run", "--node"]);
+        command.arg(listener.local_addr().unwrap().to_string());
         let server = respond_once(listener, status, body);
         expect(command.current_dir(root().join("tests/data")), code, &[message]);
-        server.join().unwrap().remove(0)
-    };
-
-    let request = run("kv import backup-v1.jsonl --dry-run", "200 OK", r#"{"keys":[]}"#, 0, "unknown whether");
-    assert!(request.contains("?overwrite=false&dry_run=true "), "{request}");
-    for arguments in ["kv import backup-v1.jsonl --merge", "kv get --raw a", "kv put --raw a b", "kv watch --raw a"] {
-        run(arguments, "400 Bad Request", r#"{"error":"unknown parameter"}"#, 1, "release 0.1.4 or later");
+        server.join().unwrap();
     }
-    run("kv watch --raw --recurse a", "400 Bad Request", r#"{"error":"unknown parameter"}"#, 1, "0.1.5 or later");
 }

@@ -6,14 +6,14 @@ use annulus_core::wording::list_names;
 
 use crate::actors::diagnostics::notices;
 use crate::actors::diagnostics::problem_code::ProblemCode;
-use crate::http::types::{Fleet, FleetNode, InstanceState, MemberState, Notice, StoreKind, Verdict};
+use crate::http::types::{FleetNode, InstanceState, MemberState, Notice, StoreKind, Verdict};
 use crate::node::{Members, Node, RingHandle};
 
 /// Maximum nodes named in a notice.
 const MAX_NAMED: usize = 3;
 
 /// Lists every member and instance once. `verdict` supplies the dead instances of the rings that `node` lacks.
-pub(super) fn list(node: &Node, fleet: &Fleet, verdict: &Verdict) -> Vec<ListedNode> {
+pub(super) fn list(node: &Node, results: &[FleetNode], verdict: &Verdict) -> Vec<ListedNode> {
     let rings = node.rings();
     let problems = node.problems();
     let now = node.env().now().unix_secs();
@@ -40,19 +40,19 @@ pub(super) fn list(node: &Node, fleet: &Fleet, verdict: &Verdict) -> Vec<ListedN
     }
     let remote = verdict.rings.iter().filter(|one| rings.iter().all(|ring| ring.name() != one.ring));
     instances.extend(remote.flat_map(SeenInstance::dead_in));
-    list_nodes(&seen_members(node, &node.members(), fleet), &instances, node.primary_store() == StoreKind::Memberlist)
+    list_nodes(&seen_members(node, &node.members(), results), &instances, node.primary_store() == StoreKind::Memberlist)
 }
 
 /// Returns the result of querying the member `name`.
-pub(in crate::http) fn queried<'a>(fleet: &'a Fleet, name: &str) -> Option<&'a FleetNode> {
-    fleet.nodes.binary_search_by(|one| one.name.as_str().cmp(name)).ok().map(|at| &fleet.nodes[at])
+pub(in crate::http) fn queried<'a>(results: &'a [FleetNode], name: &str) -> Option<&'a FleetNode> {
+    results.binary_search_by(|one| one.name.as_str().cmp(name)).ok().map(|at| &results[at])
 }
 
-fn seen_members<'a>(node: &'a Node, members: &'a Members, fleet: &'a Fleet) -> Vec<SeenMember<'a>> {
+fn seen_members<'a>(node: &'a Node, members: &'a Members, results: &'a [FleetNode]) -> Vec<SeenMember<'a>> {
     // In a fleet that is configured to send no trailer, a missing trailer does not indicate another program.
     let expects_trailer = members.find(node.gossip_name()).is_some_and(|own| own.reads_own_types());
     let others = members.list.iter().filter(|member| member.name.as_str() != node.gossip_name()).map(|member| {
-        let result = queried(fleet, member.name.as_str());
+        let result = queried(results, member.name.as_str());
         let summary = result.and_then(|result| result.summary.as_ref());
         let state = match member.state {
             // The node's new process is not a member yet, and so cannot be queried.

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus::migration::{Ids, ValueParity};
 use annulus_core::cold::CollectMap as _;
-use annulus_core::plural::{count, counted};
+use annulus_core::plural::counted;
+use anyhow::ensure;
 use serde::Serialize;
 
 use crate::client::{ApiResponse, Client};
@@ -17,8 +18,6 @@ pub(super) struct Differences {
     primary: String,
     secondary: String,
     keys: BTreeMap<String, Difference>,
-    /// The number of further keys that a node of an earlier release counted but did not name. It can include rings.
-    pub(super) unlisted: usize,
 }
 
 #[derive(Clone, Serialize)]
@@ -36,15 +35,12 @@ impl Differences {
     /// Compares the stores. Unless `named` is empty, the result covers only those keys.
     pub(super) async fn read(client: &Client, named: &BTreeSet<String>) -> anyhow::Result<Self> {
         let parity: ApiResponse<Parity> = progress::get(client, &format!("{PARITY}?all_keys=true")).await?;
+        ensure!(parity.all_keys, "the node did not name all keys; does it run another version of annulus?");
         let report = &parity.compared;
         let entries = report.values.iter().map(|(key, entries)| (key.clone(), Difference::Entries(entries.clone())));
         let mut keys = entries.collect_map();
-        let mut unlisted: usize = 0;
-        let mut add = |Ids { count, ids }: &Ids, difference: Difference| {
+        let mut add = |Ids { ids, .. }: &Ids, difference: Difference| {
             keys.extend(ids.iter().map(|key| (key.clone(), difference.clone())));
-            if !parity.all_keys {
-                unlisted = unlisted.saturating_add(count.saturating_sub(ids.len()));
-            }
         };
         add(&report.only_primary, Difference::OnlyPrimary);
         add(&report.only_secondary, Difference::OnlySecondary);
@@ -57,10 +53,9 @@ impl Differences {
             add(&parity.not_compared, Difference::NotCompared);
             keys.extend(rings.map(|key| (key.clone(), Difference::Membership)));
             keys.retain(|key, _| named.contains(key));
-            unlisted = unlisted.min(named.len() - keys.len());
         }
         let [primary, secondary] = [report.primary, report.secondary].map(|store| parity.store_name(store).to_string());
-        Ok(Self { primary, secondary, keys, unlisted })
+        Ok(Self { primary, secondary, keys })
     }
 
     /// Removes a key that has been resolved.
@@ -68,19 +63,19 @@ impl Differences {
         self.keys.remove(key);
     }
 
-    /// Returns the number of keys, including the unlisted ones.
+    /// Returns the number of keys.
     pub(super) fn total(&self) -> usize {
-        self.keys.len().saturating_add(self.unlisted)
+        self.keys.len()
     }
 
-    /// Returns the listed keys that could be read in both stores.
+    /// Returns the keys that could be read in both stores.
     pub(super) fn readable(&self) -> impl Iterator<Item = &String> {
         self.keys.iter().filter(|(_, difference)| !matches!(difference, Difference::Unreadable)).map(|(key, _)| key)
     }
 
     /// Formats one line per key. A table would shorten long keys, which the operator needs whole.
     pub(super) fn text(&self) -> String {
-        let Self { primary, secondary, keys, unlisted } = self;
+        let Self { primary, secondary, keys } = self;
         let line = |(key, difference): (&String, &Difference)| {
             let how = match difference {
                 Difference::OnlyPrimary => format!("only in {primary}"),
@@ -95,8 +90,6 @@ impl Differences {
             };
             format!("{}: {how}\n", key_name(key))
         };
-        let more =
-            format!("NOT LISTED: up to {} that the node counted but did not name\n", count(unlisted, "more key"));
-        keys.iter().map(line).chain((*unlisted > 0).then_some(more)).collect()
+        keys.iter().map(line).collect()
     }
 }
