@@ -83,7 +83,7 @@ impl ShardingBuilder {
     /// By default, shards are placed by count. The table may have at most 4,096 shards.
     ///
     /// Each request and message counts as one unit of load, unless the shard [charges](OwnedShard::charge) its costs.
-    /// Balancing begins once all participants have it. Upgrade every node, including routers, before you switch it on.
+    /// Balancing begins once all participants have it.
     /// [The guide](crate::sharding#placing-shards-by-load) has the details.
     pub fn balance_by_load(self) -> Self {
         Self { balance_by_load: true, ..self }

@@ -49,8 +49,6 @@ fn released_frames_of_actor_messages_keep_their_bytes() {
         ("ask", request(Verb::ASK)),
         ("tell", request(Verb::TELL)),
         ("nested-reply", Frame::Reply(RequestId { depth: 2, number: 9 }.encode(), payload)),
-        ("fetch-state", request(Verb::FETCH_STATE)),
-        ("discard-state", request(Verb::DISCARD_STATE)),
         ("ping", request(Verb::PING)),
         ("open-state", request(Verb::OPEN_STATE)),
         ("read-state", request(Verb::READ_STATE)),

@@ -165,7 +165,7 @@ fn seeds() -> Result<Seeds> {
     let request = |verb| {
         Frame::Request(Request { id: 1, verb, shard: 2, timeout_ms: 3, name: b"add", payload: b"\x82\x61a\x01" })
     };
-    let requests = [Verb::ASK, Verb::TELL, Verb::FETCH_STATE, Verb::DISCARD_STATE, Verb::PING].map(request);
+    let requests = [Verb::ASK, Verb::TELL, Verb::OPEN_STATE, Verb::CONFIRM_STATE, Verb::PING].map(request);
     let others = [
         Frame::Hello(1, b"label"),
         Frame::Reply(0, b""),

@@ -1,7 +1,7 @@
 //! The state that each participant publishes. This is a wire format.
 //!
-//! Do not add fields to [`Claim`]. Older nodes drop unknown fields when they relay a claim, so their boards would never
-//! equal those of newer nodes. Add them to [`Notes`] instead.
+//! Do not add fields to [`Claim`]. A node drops unknown fields when it relays a claim, so during an upgrade its board
+//! would never equal those of upgraded nodes. Add them to [`Notes`] instead.
 
 mod notes;
 
@@ -61,7 +61,7 @@ impl Claim {
         self.notes.figures.as_ref()?.message_port
     }
 
-    /// Returns a shard's requests per minute, unless the participant's release reports none.
+    /// Returns a shard's requests per minute, unless the claim has no [`Figures`].
     pub(super) fn rate(&self, shard: u32) -> Option<u64> {
         Some(self.notes.figures.as_ref()?.rate(shard))
     }

@@ -8,8 +8,9 @@ use serde::de::DeserializeOwned;
 
 /// The maximum size of an encoded message or reply, in bytes.
 pub const MAX_MESSAGE: usize = 1 << 20;
-/// The maximum size of a state that travels in one frame, to or from release 0.1.2.
-pub const MAX_WHOLE_STATE: usize = 16 << 20;
+/// The maximum size of a response, in bytes. It exceeds [`MAX_MESSAGE`], because a failure or a lost state can quote an
+/// application's error of any length.
+pub const MAX_RESPONSE: usize = 16 << 20;
 /// The maximum length of a message's name, in bytes.
 pub const MAX_NAME: usize = 255;
 /// The maximum size of a trace context, in bytes.
@@ -38,7 +39,7 @@ pub enum MessageErrorKind {
     TooLarge = 4,
     /// A queue on the way to the handler is full, or the shard is overloaded and cannot answer the ask in time.
     Full = 5,
-    /// The owner accepts no messages. It runs an older release, has registered no handler, or lacks the actor.
+    /// The owner accepts no messages. It has registered no handler, or lacks the actor.
     Unsupported = 6,
     /// The connection was rejected because of a cluster label or a certificate.
     Refused = 7,
@@ -74,6 +75,8 @@ impl MessageErrorKind {
 }
 
 /// The purpose of a request. A receiver responds to an unknown verb with [`MessageErrorKind::Unsupported`].
+///
+/// Do not assign 3 and 4, which 0.1.6 serves as requests about a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verb(u8);
 
@@ -82,10 +85,6 @@ impl Verb {
     pub const ASK: Self = Self(1);
     /// Queue the message, and reply at once.
     pub const TELL: Self = Self(2);
-    /// Reply with the whole state that the shard has handed over. Used beside release 0.1.2.
-    pub const FETCH_STATE: Self = Self(3);
-    /// Discard that state, because it has arrived.
-    pub const DISCARD_STATE: Self = Self(4);
     /// Reply at once.
     pub const PING: Self = Self(5);
     /// Begin the [transfer](super::transfer) of a state.
@@ -98,8 +97,7 @@ impl Verb {
     pub const REPORT_STATE: Self = Self(9);
     /// Like `CONFIRM_STATE`, but keep a spare copy. Sent only to a node whose claim lends the state.
     pub const CONFIRM_LOAN: Self = Self(10);
-    /// Use the payload as the trace context of the next request. Its id is 0, so the sender ignores the failure with
-    /// which a release before 0.1.4 responds.
+    /// Use the payload as the trace context of the next request. Its id is 0, and it gets no response.
     pub const TRACE_CONTEXT: Self = Self(16);
 }
 
@@ -120,7 +118,7 @@ pub struct Request<'a> {
     pub payload: &'a [u8],
 }
 
-/// The parts of a request's id. Release 0.1.2 sends the depth 0, and repeats ids without interpreting them.
+/// The parts of a request's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestId {
     /// The highest byte: the number of nested handlers that wait for the request.

@@ -14,8 +14,8 @@ pub struct LeaseStatus {
     pub participants: Vec<LeaseParticipant>,
 }
 
-/// One participant's lease stores. Both lists are empty if they are unknown, because the participant runs an older
-/// release or was given a backend without a name.
+/// One participant's lease stores. Both lists are empty if they are unknown, because the participant was given a
+/// backend without a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LeaseParticipant {
@@ -62,7 +62,7 @@ impl LeaseParticipant {
     /// Returns the reason why this participant cannot follow the leases to `store`.
     pub(super) fn blocker(&self, store: &str) -> Option<String> {
         if self.configured.is_empty() {
-            return Some(format!("{} runs an older release, or its lease store has no name", self.id));
+            return Some(format!("the lease store of {} has no name", self.id));
         }
         let is_missing = !self.configured.iter().any(|name| name == store);
         is_missing.then(|| format!("{} has no lease store {store}, only {}", self.id, self.configured.join(" and ")))

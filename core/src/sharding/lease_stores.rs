@@ -6,7 +6,7 @@ use super::lease_status::LeaseParticipant;
 /// One participant's lease stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LeaseStores {
-    /// Empty if the participant has an unnamed store, or runs an older release.
+    /// Empty if the participant has an unnamed store.
     pub(super) names: Vec<String>,
     /// The participant's session is in its second lease store.
     pub(super) in_second: bool,

@@ -174,9 +174,6 @@ pub struct ShardMachine {
     losses: Losses,
     /// When this node may stop the shards that move to each peer under the current view.
     turns: BTreeMap<Arc<str>, Duration>,
-    /// Whether the table has leases and all live peers have published the note `current`. Only the two sides of a
-    /// handoff then need to publish their views.
-    pairwise: bool,
     slots: Vec<Slot>,
     table: Arc<ShardTable>,
     view: Option<View>,
@@ -232,7 +229,6 @@ impl ShardMachine {
             partners: Partners::default(),
             losses: Losses::default(),
             turns: BTreeMap::new(),
-            pairwise: false,
             slots: (0..config.shards).map(|_| Slot::default()).collect(),
             table: Arc::new(ShardTable::empty(config.shards)),
             view: None,
@@ -555,16 +551,20 @@ impl ShardMachine {
         }
     }
 
+    /// Returns `true` if only the two sides of a handoff need to publish their views. Leases allow that.
+    const fn is_pairwise(&self) -> bool {
+        self.leases.is_some()
+    }
+
     fn update_agreement(&mut self, now: Duration) {
         self.agreement = Agreement::Pending;
-        self.pairwise = self.leases.is_some() && self.participants.live().all(|member| member.claim.notes.current);
         if !self.board_available || self.publisher.error.is_some() {
             // This node cannot read or publish claims, so it cannot see whether peers agree. Restart the peers'
             // deadlines for agreeing on the view.
             return self.restart_deadlines();
         }
         let Some(view) = self.view.filter(|_| self.stage == Stage::Active) else { return };
-        let pairwise = self.pairwise;
+        let pairwise = self.is_pairwise();
         let agrees = |claim: &Claim| match pairwise {
             true => claim.view.is_some() || claim.weight == 0,
             false => claim.view == Some(view),

@@ -25,9 +25,6 @@ pub const CHUNK: usize = 256 << 10;
 /// arrive one after another and an interruption leaves few of them incomplete.
 pub const WINDOW: usize = 8;
 
-/// The reply to `FETCH_STATE` for a state that is known to be lost. It is not valid CBOR.
-pub const LOST: &[u8] = &[0xff];
-
 /// Describes the run that needs a state, so that the old owner can refuse to send an outdated one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use annulus_core::sharding::Endpoint;
-use annulus_core::sharding::frame::{Frame, MAX_WHOLE_STATE, Request, RequestId, Verb};
+use annulus_core::sharding::frame::{Frame, MAX_RESPONSE, Request, RequestId, Verb};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -336,7 +336,7 @@ impl Link {
     fn poll_responses(&self, carrier: &mut Carrier, cx: &mut Context<'_>) -> Poll<End> {
         let Carrier { connection, role } = carrier;
         loop {
-            match connection.next_frame(MAX_WHOLE_STATE)? {
+            match connection.next_frame(MAX_RESPONSE)? {
                 Some(Frame::Reply(renewal::BARRIER, _)) if *role == Role::Yielding => *role = Role::Retired,
                 Some(Frame::Close) => {
                     return Poll::Ready(Ok(self.fault(Kind::Unavailable, "it has closed its message port")));

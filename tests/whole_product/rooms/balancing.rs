@@ -103,10 +103,10 @@ fn planner_is_cut_off(fleet: &mut Fleet, _: usize) -> Allowed {
 
 fn rollback(fleet: &mut Fleet, victim: usize) -> Allowed {
     await_plan(fleet, &format!("node-{victim} runs without balancing for a while"));
-    fleet.world.lock().older_node = Some(victim);
+    fleet.world.lock().unbalanced_node = Some(victim);
     restart_cleanly(fleet, victim);
     fleet.settle();
     assert!(fleet.table(PLANNER).status().shards.iter().all(|shard| !shard.moved_for_load));
-    fleet.world.lock().older_node = None;
+    fleet.world.lock().unbalanced_node = None;
     restart_cleanly(fleet, victim)
 }

@@ -35,8 +35,8 @@ pub(super) struct Record {
     pub(super) billing_interval: Duration,
     /// The cost that each room charges when its timer fires. Unless this is empty, the table is balanced by load.
     pub(super) costs: Vec<u64>,
-    /// The node that starts without balancing, like release 0.1.3.
-    pub(super) older_node: Option<usize>,
+    /// The node that starts without balancing.
+    pub(super) unbalanced_node: Option<usize>,
     /// The posts of the rooms that were shut down, by shard.
     archive: BTreeMap<u32, Vec<u64>>,
     pub(super) failed_calls: Vec<String>,
@@ -81,7 +81,7 @@ impl Record {
     }
 
     pub(super) fn balances_on(&self, number: usize) -> bool {
-        !self.costs.is_empty() && self.older_node != Some(number)
+        !self.costs.is_empty() && self.unbalanced_node != Some(number)
     }
 
     pub(super) const fn new_post(&mut self) -> u64 {

@@ -1,7 +1,7 @@
 //! The extensible part of a claim, and its encoding as a sorted list of numbers. This is a wire format.
 //!
-//! Release 0.1.1 reads the list as shards, so it relays and ignores all larger numbers. To add a note, give it a field
-//! and either the next entry of [`FLAGS`] or an unused [`Block`].
+//! Stored claims of every format have this list, and a node relays the numbers that it does not know. To add a note,
+//! give it a field and either the next entry of [`FLAGS`] or an unused [`Block`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,14 +69,13 @@ const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
     |notes| &mut notes.balance.enabled,
 ];
 
-/// Facts about a participant. A release that does not know a field publishes its default.
+/// Facts about a participant. A field that the numbers lack, as in an old stored claim, has its default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<u32>", into = "Vec<u32>")]
 pub(in crate::sharding) struct Notes {
     /// The shards that ended on the participant without an orderly stop.
     pub(in crate::sharding) unclean: BTreeSet<u32>,
-    /// The participant publishes `recovering` and `failing`. With leases, it also hands a shard off as soon as the
-    /// target is ready, whatever the others' views.
+    /// Always set. Only 0.1.6 reads it, before it trusts `failing` or hands a leased shard off without a common view.
     pub(in crate::sharding) current: bool,
     /// The participant's previous process crashed a short time ago.
     pub(in crate::sharding) recovering: bool,
@@ -84,11 +83,11 @@ pub(in crate::sharding) struct Notes {
     pub(in crate::sharding) failing: bool,
     /// The participant does not know yet whether it shares its peers' lease store.
     pub(in crate::sharding) joining: bool,
-    /// The participant answers the queries of joining peers.
+    /// The participant has leases and is not `joining`. Only 0.1.6 reads it, before it relies on `answers`.
     pub(in crate::sharding) established: bool,
     /// The participant refuses to join, because its lease store does not hold the current table.
     pub(in crate::sharding) wrong_store: bool,
-    /// The participant moves states in chunks and a few at a time, and waits for as long as a handoff makes progress.
+    /// The participant has a message port. Only 0.1.6 reads it, before it requests a state in chunks.
     pub(in crate::sharding) paces: bool,
     /// The participant has a message port and is leaving, as opposed to being drained.
     pub(in crate::sharding) leaving: bool,

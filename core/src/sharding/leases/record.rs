@@ -138,7 +138,7 @@ pub(in crate::sharding) struct LeaseTable {
     pub(super) arrival: Option<u64>,
 }
 
-/// A move before its redirect. Release 0.1.1 erases it when it writes, which cancels the move.
+/// A move before its redirect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(in crate::sharding) struct Move {
     /// The id of the [`Closed`] record in the destination.
@@ -178,8 +178,7 @@ pub(in crate::sharding) struct SessionRecord {
 
 /// The stored form of a [`LeaseTable`], which names each session once.
 ///
-/// A [`Closed`] record is stored as a table of zero shards, which release 0.1.1 refuses. With a value that it cannot
-/// decode, that release would keep its session and attract shards.
+/// A [`Closed`] record is stored as a table of zero shards.
 #[derive(Default, Serialize, Deserialize)]
 struct StoredTable {
     creator: Option<u64>,

@@ -16,9 +16,6 @@ pub(in crate::sharding) struct Witness {
     pub(in crate::sharding) instance: String,
     pub(in crate::sharding) session: u64,
     pub(in crate::sharding) answered: bool,
-    /// The claim's sequence number, if the peer's release answers no queries. Such a peer uses another store if it
-    /// keeps publishing while the table names a session of it that does not exist.
-    pub(in crate::sharding) legacy: Option<u64>,
 }
 
 /// The joining node's side of the check.
@@ -112,7 +109,7 @@ impl Leases {
             return;
         };
         let has_answered = witness.answered && !earlier.answered;
-        if version == *first && (has_answered || (version.is_none() && witness.legacy > earlier.legacy)) {
+        if version == *first && has_answered {
             joining.suspect.get_or_insert((witness, false));
             self.refresh();
         } else if version != *first && version.is_some() {
@@ -132,9 +129,7 @@ impl Leases {
     pub(super) fn note_table_found(&mut self) -> Option<String> {
         self.answers.advance(Progress::Reading, Progress::Read);
         let joining = self.joining.as_mut()?;
-        if let Some((witness, _)) = joining.suspect.take_if(|(_, is_reading)| *is_reading)
-            && (witness.answered || self.table.has_owner(witness.session))
-        {
+        if let Some((witness, _)) = joining.suspect.take_if(|(_, is_reading)| *is_reading) {
             joining.foreign.get_or_insert(witness.instance);
         }
         joining.foreign.clone()

@@ -76,7 +76,7 @@ impl ShardMachine {
         self.takes_part() && self.config.balance_round.is_some()
     }
 
-    /// Returns a live participant that is older or has balancing switched off. It may be this node.
+    /// Returns a live participant that has balancing switched off. It may be this node.
     pub(super) fn participant_without_balancing(&self) -> Option<&str> {
         if self.takes_part() && !self.balances() {
             return Some(&self.config.own.id);

@@ -5,7 +5,7 @@
 //! raises the moves of its own run, waits until the other run has ended, and restarts the shard in order. The shard
 //! then keeps its handed-over state, and reloads any writes of the other run from its database.
 //!
-//! A run yields only to more moves, as in older releases. Two runs therefore never yield to each other.
+//! A run yields only to more moves. Two runs therefore never yield to each other.
 
 use std::time::Duration;
 

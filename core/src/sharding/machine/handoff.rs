@@ -193,9 +193,9 @@ impl ShardMachine {
         let slot = &self.slots[shard as usize];
         let target_agrees =
             self.participants.members.get(&target.id).map(|member| &member.claim).is_some_and(|claim| {
-                match self.pairwise {
+                match self.is_pairwise() {
                     true => claim.ready && View::same_members(claim.view, self.view),
-                    false => claim.view == self.view && (claim.ready || self.leases.is_some() || overdue),
+                    false => claim.view == self.view && (claim.ready || overdue),
                 }
             });
         // If a peer still claims the shard, keep this node's claim until that peer has seen it. Otherwise the peer

@@ -108,7 +108,7 @@ impl ShardMachine {
                 let target = self.slots[shard as usize].target.as_ref();
                 // Two draining nodes would send a loss back and forth, so only a node that has left informs such a peer.
                 let peers = self.participants.live().filter(|one| one.claim.weight > 0 || self.stage == Stage::Left);
-                let peers = peers.filter(|one| one.claim.notes.paces);
+                let peers = peers.filter(|one| one.claim.message_port().is_some());
                 let to = peers.max_by_key(|one| (target == Some(&one.peer), one.claim.weight));
                 losses.extend(to.map(|to| SharedLoss { to: to.peer.clone(), shard, cause: cause.text.clone() }));
             }

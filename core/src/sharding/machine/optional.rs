@@ -1,11 +1,12 @@
 //! Carries out moves for load, which are *optional*: they are called off if they would lose work.
 //!
 //! The owner drains the shard before it stops it, and can undo that until the stop. It calls a move off by publishing
-//! the next plan, with itself as the target. That is an ordinary change of the view, which release 0.1.4 follows too,
-//! so the proof of a single owner still holds. `loans` covers the time after the stop.
+//! the next plan, with itself as the target. That is an ordinary change of the view, so the proof of a single owner
+//! still holds. `loans` covers the time after the stop.
 //!
-//! Without leases, a target of release 0.1.4 takes a shard over one handoff timeout after a change of the members. An
-//! owner whose move takes long therefore publishes that it pins its shards, and peers stop waiting for them.
+//! Without leases, a target that does not know that a move is for load takes the shard over one handoff timeout after a
+//! change of the members. An owner whose move takes long therefore publishes that it pins its shards, and peers stop
+//! waiting for them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

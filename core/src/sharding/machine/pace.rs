@@ -89,9 +89,9 @@ impl ShardMachine {
         }
 
         // Without leases, a successor starts a shard by itself after the handoff timeout. Each release restarts that
-        // time, except in release 0.1.2.
+        // time.
         let pace = &mut self.pace;
-        let waiting_since = self.slots[shard as usize].waiting_since.max(pace.last_stop.filter(|_| claim.notes.paces));
+        let waiting_since = self.slots[shard as usize].waiting_since.max(pace.last_stop);
         let is_urgent =
             self.leases.is_none() && waiting_since.is_some_and(|since| now >= since + self.config.agreement_timeout());
         // A leave must still have room for the slowest stop, which takes half of the timeout, and for its fetch.

@@ -65,7 +65,7 @@ impl ShardMachine {
             partner.is_closed = false;
 
             let held = member.claim.held.len();
-            if partner.held.replace(held).is_none_or(|before| held < before) && member.claim.notes.paces {
+            if partner.held.replace(held).is_none_or(|before| held < before) {
                 let awaited = self.slots.iter_mut().filter(|slot| slot.run.is_none());
                 for slot in awaited.filter(|slot| slot.holder.as_ref() == Some(&member.peer)) {
                     slot.waiting_since = None;
@@ -77,10 +77,7 @@ impl ShardMachine {
     fn is_missing(&self, member: &Member) -> bool {
         let may_return =
             |partner: &Partner| !partner.is_closed && self.now < partner.live_at + self.config.handoff_timeout;
-        !member.live
-            && !member.claim.left
-            && member.claim.notes.paces
-            && self.partners.0.get(&member.peer.id).is_some_and(may_return)
+        !member.live && !member.claim.left && self.partners.0.get(&member.peer.id).is_some_and(may_return)
     }
 
     /// Returns `true` if a peer went missing while it was giving its shards away.
@@ -117,7 +114,6 @@ impl ShardMachine {
     pub fn has_ended(&self, endpoint: &Endpoint) -> bool {
         let Some(member) = self.participants.members.get(&endpoint.peer.id) else { return true };
         let is_closed = self.partners.0.get(&endpoint.peer.id).is_some_and(|partner| partner.is_closed);
-        // Release 0.1.2 still serves its states after it has left.
-        member.claim.incarnation != endpoint.incarnation || (member.claim.left && member.claim.notes.paces) || is_closed
+        member.claim.incarnation != endpoint.incarnation || member.claim.left || is_closed
     }
 }

@@ -159,7 +159,7 @@ impl ShardMachine {
     }
 
     fn pins_shards(&self) -> bool {
-        // An older peer would take a pinned shard over after the handoff timeout.
+        // A peer without a message port takes no part in the probes, so the shards are not pinned beside one.
         self.ports.is_blocked
             && !self.must_shed_shards()
             && self.participants.live().all(|member| member.claim.notes.port.probes)

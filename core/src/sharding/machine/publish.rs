@@ -50,7 +50,7 @@ impl ShardMachine {
         let is_echoed = self.echo().is_some_and(|echo| echo.sequence == claim.sequence);
         let is_calm = match is_absent {
             true => self.publisher.error.is_none(),
-            false if self.pairwise => is_echoed && self.agreement == Agreement::Full && !self.is_party_to_a_move(),
+            false if self.is_pairwise() => is_echoed && self.agreement == Agreement::Full && !self.is_party_to_a_move(),
             false => is_echoed && self.agreement == Agreement::Full && !self.is_moving(),
         };
         let needs_refresh = !is_absent && is_echoed && own.is_some_and(|own| own.beats >= REFRESH_BEATS);
@@ -97,7 +97,7 @@ impl ShardMachine {
     /// Returns `true` if a peer needs to learn of the difference between two of this node's claims. Each claim travels
     /// to all nodes, so other differences wait for the next publication.
     fn is_news(&self, old: &Claim, new: &Claim) -> bool {
-        if !self.pairwise {
+        if !self.is_pairwise() {
             return old != new;
         }
         let is_known =

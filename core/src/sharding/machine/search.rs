@@ -14,8 +14,6 @@ use crate::sharding::transfer::Query;
 pub struct Source {
     /// The peer's message port.
     pub endpoint: Endpoint,
-    /// Whether the peer sends states in chunks. Release 0.1.2 does not.
-    pub has_chunks: bool,
     /// How long to wait for the peer's first reply.
     pub patience: Duration,
 }
@@ -151,11 +149,10 @@ impl ShardMachine {
     fn other_sources(&self, query: &Query) -> Vec<Source> {
         // A takeover rarely finds a state, and its requests have already waited.
         let patience = self.config.handoff_timeout / if query.is_takeover { 30 } else { 4 };
-        let sources = self.participants.live().filter_map(|member| self.source(member, patience));
-        sources.filter(|source| source.has_chunks || !query.is_takeover).collect()
+        self.participants.live().filter_map(|member| self.source(member, patience)).collect()
     }
 
     pub(super) fn source(&self, member: &Member, patience: Duration) -> Option<Source> {
-        Some(Source { endpoint: self.endpoint(&member.peer.id)?, has_chunks: member.claim.notes.paces, patience })
+        Some(Source { endpoint: self.endpoint(&member.peer.id)?, patience })
     }
 }

@@ -93,9 +93,7 @@ impl ShardMachine {
             self.standby.recovering_until = Some(self.began + time);
         }
         self.standby.failing.take_if(|failing| now >= failing.at.max(failing.standby_until) + FAILURE_MEMORY);
-        // Older peers do not report their failures.
-        let has_better_peer =
-            self.participants.accepting().any(|one| one.claim.notes.current && !one.claim.notes.failing);
+        let has_better_peer = self.participants.accepting().any(|one| !one.claim.notes.failing);
         self.standby.better_peer_since = has_better_peer.then(|| self.standby.better_peer_since.unwrap_or(now));
         let is_to_blame = self.is_failing() && self.is_to_blame();
         let Some(failing) = &mut self.standby.failing else { return };

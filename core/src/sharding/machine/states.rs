@@ -17,8 +17,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{ShardMachine, Stage, StopReason};
-use crate::sharding::frame::{MAX_WHOLE_STATE, Verb, from_payload};
-use crate::sharding::transfer::{CHUNK, FIRST_CHUNK, LOST, Manifest, Position, Query, WINDOW};
+use crate::sharding::frame::{Verb, from_payload};
+use crate::sharding::transfer::{CHUNK, FIRST_CHUNK, Manifest, Position, Query, WINDOW};
 
 const NO_STATE: &str = "the previous run left no state";
 
@@ -179,14 +179,12 @@ impl ShardMachine {
         match verb {
             Verb::OPEN_STATE => return self.open_state(now, shard, from_payload(payload)?),
             Verb::READ_STATE => return self.read_state(now, shard, from_payload(payload)?),
-            Verb::FETCH_STATE => return self.whole_state(shard),
             Verb::CONFIRM_STATE => {
                 let id = from_payload(payload)?;
                 self.confirm_state(now, shard, id)?;
                 self.loans.end(id);
             }
             Verb::CONFIRM_LOAN => self.confirm_loan(now, shard, from_payload(payload)?)?,
-            Verb::DISCARD_STATE => _ = self.finish_transfer(now, shard),
             Verb::REPORT_STATE => {
                 let failure: Option<String> = from_payload(payload)?;
                 self.states.unreported.remove(&shard);
@@ -194,7 +192,7 @@ impl ShardMachine {
                     self.record_loss(shard, &cause);
                 }
             }
-            _ => return Err("this kind of request needs a later release".to_owned()),
+            _ => return Err("this kind of request is unknown".to_owned()),
         }
         Ok(Bytes::new())
     }
@@ -242,23 +240,6 @@ impl ShardMachine {
         Ok(offer.state.clone().unwrap_or_default().slice(offset..end))
     }
 
-    /// Returns a state in the form that release 0.1.2 reads.
-    fn whole_state(&mut self, shard: u32) -> Result<Bytes, String> {
-        let offer = self.states.offers.get_mut(&shard).ok_or(NO_STATE)?;
-        // The request does not name its sender, but a claimant of a later release must be another node.
-        let is_later = |id: &str| self.participants.members.get(id).is_some_and(|member| member.claim.notes.paces);
-        if offer.claimants.iter().any(|id| is_later(id) && !offer.readers.contains(&**id)) {
-            return Err(NO_STATE.to_owned());
-        }
-
-        offer.was_requested = true;
-        let state = offer.state.clone().ok().filter(|state| state.len() <= MAX_WHOLE_STATE);
-        if offer.size() > MAX_WHOLE_STATE {
-            self.record_loss(shard, "the state exceeds 16 MiB, the limit of the next owner's release");
-        }
-        Ok(state.unwrap_or(Bytes::from_static(LOST)))
-    }
-
     /// Awards a state to the run that has fetched it. Returns the offer, unless the request is a repetition.
     pub(super) fn confirm_state(&mut self, now: Duration, shard: u32, id: u64) -> Result<Option<Offer>, String> {
         if self.states.awarded.get(&shard) == Some(&id) {
@@ -271,11 +252,7 @@ impl ShardMachine {
         if self.losses.is_departing() && offer.size() > 0 {
             self.states.unreported.insert(shard, now);
         }
-        Ok(self.finish_transfer(now, shard))
-    }
-
-    fn finish_transfer(&mut self, now: Duration, shard: u32) -> Option<Offer> {
-        self.states.offers.remove(&shard).inspect(|offer| self.pace.record_delivery(now, offer.in_transit()))
+        Ok(self.states.offers.remove(&shard).inspect(|offer| self.pace.record_delivery(now, offer.in_transit())))
     }
 
     /// Discards the states that their shards' new owners no longer wait for, and all states once the node has left.
@@ -304,7 +281,6 @@ impl ShardMachine {
             }
 
             let read_at = offer.query.as_ref().and_then(|query| self.partners.read_at(&query.reader));
-            let patience = if holder.is_none_or(|holder| holder.claim.notes.paces) { timeout } else { timeout / 4 };
             let cause = if self.stage == Stage::Left && self.leave_overdue {
                 "the leave reached handoff_timeout before the next owner had the state"
             } else if self.stage == Stage::Left && !offer.claimants.is_empty() {
@@ -313,7 +289,7 @@ impl ShardMachine {
                 "no other instance was available to take the state"
             } else if holder.is_some_and(|holder| holder.claim.message_port().is_none()) {
                 "the next owner has no message port, so it cannot fetch the state"
-            } else if read_at.or(offer.claimed_at).is_some_and(|at| now >= at + patience) {
+            } else if read_at.or(offer.claimed_at).is_some_and(|at| now >= at + timeout) {
                 "the next owner did not fetch the state in time"
             } else {
                 continue;

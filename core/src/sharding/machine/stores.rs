@@ -52,7 +52,6 @@ impl ShardMachine {
             instance: peer.id.to_string(),
             session,
             answered: claim.notes.answers.contains(&query_id(self.config.incarnation, session)),
-            legacy: (!claim.notes.established).then_some(claim.sequence),
         })
     }
 

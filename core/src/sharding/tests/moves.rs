@@ -232,19 +232,13 @@ fn one_node_has_another_destination(seed: u64, removed: Option<Rule>) -> Outcome
 
 /// A node returns with another store, which is empty or has a fresh copy of the table or of all keys.
 fn store_changes_without_a_move(seed: u64, removed: Option<Rule>) -> Outcome {
-    let (copied, legacy) = [("nothing", false), ("table", false), ("", false), ("table", true)][seed as usize % 4];
-    let mut world = fleet(seed, removed, |world| {
-        world.nodes.iter_mut().for_each(|node| {
-            node.stores = vec![0];
-            node.legacy = legacy;
-        });
-    });
+    let copied = ["nothing", "table", ""][seed as usize % 3];
+    let mut world = fleet(seed, removed, |world| world.nodes.iter_mut().for_each(|node| node.stores = vec![0]));
     world.input(0, Input::Leave);
     world.advance(LEASE * 2);
     world.stores[1] = world.stores[0].clone();
     world.stores[1].0.retain(|key, _| key.starts_with(copied));
     world.nodes[0].stores = vec![1];
-    world.nodes[0].legacy = false;
     world.start(0);
     world.advance(LEASE * 3);
     let running = world.running();
@@ -369,37 +363,28 @@ fn a_saved_epoch_sum_reveals_an_empty_store_when_no_claim_is_left() {
 #[test]
 fn participants_that_cannot_follow_block_the_move_by_name() {
     let mut world = fleet(0, None, |world| {
-        world.nodes[1].legacy = true;
+        world.nodes[1].stores = vec![0];
         world.nodes[2].stores = vec![0];
     });
     order_move(&mut world, 0, 1);
     world.advance(LEASE);
     let reason = world.nodes[0].ordered.pop().unwrap().unwrap_err();
-    assert!(reason.contains("n1 runs an older release") && reason.contains("n2 has no lease store b"), "{reason}");
+    assert!(reason.contains("n1 has no lease store b") && reason.contains("n2 has no lease store b"), "{reason}");
     assert_eq!(world.stores[1], Store::default());
 }
 
 #[test]
-fn the_records_of_a_move_have_a_pinned_format_and_release_9815a49_refuses_the_closed_ones() {
-    /// The stored table of 0.1.1. That release refuses a table whose number of epochs differs from its number of
-    /// shards, which is at least 1.
-    #[derive(serde::Deserialize)]
-    struct Released {
-        epochs: Vec<u64>,
-        owners: Vec<serde_json::Value>,
-    }
+fn the_records_of_a_move_have_a_pinned_format() {
     let table = r#""creator":7,"epochs":[3],"owners":[{"session":{"id":7,"lease_ms":1},"shards":[0]}]"#;
     let closed =
         |seal: &str| format!(r#"{{"creator":null,"epochs":[],"owners":[],"closed":{{"id":5,"seal":{seal}}}}}"#);
-    for (stored, shards) in [
-        (closed("null"), 0),
-        (closed(&format!(r#"{{"target":4,"successor":{{{table},"arrival":4}}}}"#)), 0),
-        (format!(r#"{{{table},"moving":{{"target":4,"twins":{{"7":{{"id":8,"lease_ms":1}}}}}}}}"#), 1),
+    for (stored, is_closed) in [
+        (closed("null"), true),
+        (closed(&format!(r#"{{"target":4,"successor":{{{table},"arrival":4}}}}"#)), true),
+        (format!(r#"{{{table},"moving":{{"target":4,"twins":{{"7":{{"id":8,"lease_ms":1}}}}}}}}"#), false),
     ] {
         let record = Record::decode(Lane::Table, stored.as_bytes()).unwrap();
-        assert_eq!((record.encode(), record.is_closed()), (stored.into_bytes(), shards == 0));
-        let released: Released = serde_json::from_slice(&record.encode()).unwrap();
-        assert_eq!((released.epochs.len(), released.owners.len()), (shards, shards));
+        assert_eq!((record.encode(), record.is_closed()), (stored.into_bytes(), is_closed));
     }
 }
 

@@ -38,9 +38,9 @@ fn a_busy_shard_opens_again_before_calls_expire() {
     world.check_settled().unwrap();
 }
 
-/// Without `NoTakeoverForLoad`, a target behaves like one of release 0.1.4 that has seen a change of the members.
+/// Without `NoTakeoverForLoad`, a target behaves like one that does not know that a move is for load.
 #[test]
-fn an_older_target_waits_for_a_backlog_that_outlasts_the_handoff_timeout() {
+fn an_uninformed_target_waits_for_a_backlog_that_outlasts_the_handoff_timeout() {
     let history = |removed| {
         let mut world = idle(0, 3, |world| world.removed = Some(Rule::NoTakeoverForLoad));
         let owner = &mut world.nodes[OWNER];

@@ -77,20 +77,11 @@ fn the_later_run_survives_an_even_split() {
 }
 
 #[test]
-fn exactly_one_run_yields_beside_older_nodes() {
-    for older in 0..8 {
-        let mut world = World::new(older, 3, false);
-        for node in 0..3 {
-            world.nodes[node].legacy = (older >> node) & 1 == 1;
-            world.removed = world.nodes[node].legacy.then_some(Rule::Outbid);
-            world.start(node);
-        }
-        world.advance(ms(6000));
-
-        split(&mut world, 1);
-        let cancelled: u64 = (0..3).map(|node| world.status(node).counters.cancelled).sum();
-        assert_eq!(cancelled, u64::from(world.config.shards), "older nodes: {older:03b}");
-    }
+fn exactly_one_run_yields_after_a_split() {
+    let mut world = World::settled(0, 3, false);
+    split(&mut world, 1);
+    let cancelled: u64 = (0..3).map(|node| world.status(node).counters.cancelled).sum();
+    assert_eq!(cancelled, u64::from(world.config.shards));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The old owner's responses to requests for a state: from release 0.1.2, from later runs, and malformed ones.
+//! The old owner's responses to requests for a state, including outdated and malformed ones.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use super::world::World;
 use crate::clock::Now;
-use crate::sharding::frame::{MAX_WHOLE_STATE, Verb, to_payload};
-use crate::sharding::transfer::{LOST, Manifest, Position, Query};
+use crate::sharding::frame::{Verb, to_payload};
+use crate::sharding::transfer::{Manifest, Position, Query};
 use crate::sharding::*;
 
 const NOW: Duration = Duration::from_secs(5);
@@ -41,19 +41,6 @@ fn old_owner(size: usize) -> ShardMachine {
 
 fn request(machine: &mut ShardMachine, verb: Verb, body: impl Serialize) -> Result<Bytes, String> {
     machine.serve_state(NOW, verb, 0, &to_payload(&body).unwrap())
-}
-
-#[test]
-fn release_0_1_2_gets_a_whole_state_or_learns_that_it_is_lost() {
-    let mut machine = old_owner(MAX_WHOLE_STATE);
-    assert_eq!(machine.serve_state(NOW, Verb::FETCH_STATE, 0, &[]).unwrap().len(), MAX_WHOLE_STATE);
-    machine.serve_state(NOW, Verb::DISCARD_STATE, 0, &[]).unwrap();
-    assert!(machine.serve_state(NOW, Verb::FETCH_STATE, 0, &[]).is_err());
-    assert_eq!(machine.departure_losses(), [""; 0]);
-
-    let mut machine = old_owner(MAX_WHOLE_STATE + 1);
-    assert_eq!(machine.serve_state(NOW, Verb::FETCH_STATE, 0, &[]).unwrap(), LOST);
-    assert!(machine.departure_losses()[0].contains("16 MiB"));
 }
 
 #[test]

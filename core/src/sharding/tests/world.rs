@@ -12,7 +12,6 @@ use super::transfers::{Fetch, Progress, Transfers};
 use super::{Store, is_backed};
 use crate::clock::Now;
 use crate::kv::Mergeable as _;
-use crate::sharding::claim::Notes;
 use crate::sharding::rules::Rule;
 use crate::sharding::*;
 use crate::test_support::shard_history::History;
@@ -84,9 +83,7 @@ pub(super) struct Node {
     pub(super) seedless: bool,
     /// The node's lease stores, as indices into `World::stores`.
     pub(super) stores: Vec<usize>,
-    /// Whether the node publishes no notes, like release 0.1.1.
-    pub(super) legacy: bool,
-    /// Whether the node neither reports loads nor follows plans, like release 0.1.3.
+    /// Whether the node has balancing switched off.
     pub(super) places_by_count: bool,
     /// Like `store_cut_until`, for each store alone.
     pub(super) cut_from_until: [Duration; 3],
@@ -229,7 +226,7 @@ impl World {
 
     pub(super) fn start(&mut self, node: usize) {
         let local = self.nodes[node].local(self.now);
-        let Node { id, stores, legacy, places_by_count, seedless, unloadable, life, rate, .. } =
+        let Node { id, stores, places_by_count, seedless, unloadable, life, rate, .. } =
             std::mem::take(&mut self.nodes[node]);
         let own = Peer::new(id.clone(), format!("n{node}:80"));
         let lease_stores = stores.iter().map(|store| STORES[*store].to_owned()).collect();
@@ -246,7 +243,6 @@ impl World {
             machine,
             id,
             stores,
-            legacy,
             places_by_count,
             seedless,
             unloadable,
@@ -620,10 +616,7 @@ impl World {
                 node.lease_until = until;
                 self.history.extend_lease(now, index, node.true_time(until));
             }
-            Output::Publish(mut change) => {
-                if node.legacy {
-                    change.claim.notes = Notes { unclean: change.claim.notes.unclean.clone(), ..Notes::default() };
-                }
+            Output::Publish(change) => {
                 self.publications += 1;
                 change.apply(&mut node.board, self.origin + now);
                 let board = node.board.clone();

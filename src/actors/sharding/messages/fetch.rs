@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use annulus_core::sharding::frame::{Verb, to_payload};
-use annulus_core::sharding::transfer::{CHUNK, LOST, Manifest, Position, Query, Receipt, WINDOW};
+use annulus_core::sharding::transfer::{CHUNK, Manifest, Position, Query, Receipt, WINDOW};
 use annulus_core::sharding::{Failure, SearchStep, Source, State};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -135,12 +135,6 @@ impl Fetch<'_> {
     }
 
     async fn open(&self, source: &Source, query: &Query, deadline: Instant) -> Result<Opened, Fault> {
-        if !source.has_chunks {
-            let bytes = self.request(source, Verb::FETCH_STATE, &(), deadline).await?;
-            let lost = (bytes == LOST).then(|| "an earlier run could not pass it on".to_owned());
-            let manifest = Manifest { size: bytes.len(), lost, ..Manifest::default() };
-            return Ok(Opened { source: source.clone(), manifest, bytes });
-        }
         let reply = self.request(source, Verb::OPEN_STATE, query, deadline).await?;
         let (manifest, first) = Manifest::decode(&reply).map_err(|error| Fault::new(Kind::BadReply, error))?;
         Ok(Opened { source: source.clone(), manifest, bytes: first.to_vec() })
@@ -171,10 +165,9 @@ impl Fetch<'_> {
         receipt: Option<Receipt>,
         deadline: Instant,
     ) -> Result<Vec<u8>, Fault> {
-        let verb = if source.has_chunks { Verb::CONFIRM_STATE } else { Verb::DISCARD_STATE };
         match receipt {
             Some(receipt) => self.request(source, Verb::CONFIRM_LOAN, &receipt, deadline).await,
-            None => self.request(source, verb, &id, deadline).await,
+            None => self.request(source, Verb::CONFIRM_STATE, &id, deadline).await,
         }
     }
 

@@ -29,7 +29,7 @@ type LinkMap = Mutex<BTreeMap<Arc<str>, Arc<Link>>>;
 
 impl Links {
     fn carrying(&self, verb: Verb) -> &LinkMap {
-        if matches!(verb, Verb::READ_STATE | Verb::FETCH_STATE) { &self.states } else { &self.messages }
+        if verb == Verb::READ_STATE { &self.states } else { &self.messages }
     }
 }
 
@@ -46,10 +46,7 @@ impl Exchange {
             return Ok(link.clone());
         }
         let endpoint = table.machine.lock().endpoint(id).ok_or_else(|| {
-            Fault::new(
-                Kind::Unsupported,
-                format!("instance {id} has no message port; upgrade it, or register its handlers"),
-            )
+            Fault::new(Kind::Unsupported, format!("instance {id} has no message port; register its handlers"))
         })?;
         let link = Arc::new(Link::new(endpoint));
         links.insert(link.endpoint.peer.id.clone(), link.clone());

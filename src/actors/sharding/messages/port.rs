@@ -65,7 +65,7 @@ impl Port {
     fn serve_state(&self, request: &Request<'_>) -> Result<Bytes, Fault> {
         let now = self.table.clock.now();
         let reply = self.table.machine.lock().serve_state(now, request.verb, request.shard, request.payload);
-        if matches!(request.verb, Verb::CONFIRM_STATE | Verb::CONFIRM_LOAN | Verb::DISCARD_STATE | Verb::REPORT_STATE) {
+        if matches!(request.verb, Verb::CONFIRM_STATE | Verb::CONFIRM_LOAN | Verb::REPORT_STATE) {
             self.table.send(Input::StatesChanged);
         }
         reply.map_err(|reason| Fault::new(Kind::Unsupported, reason))
