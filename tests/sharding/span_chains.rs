@@ -153,7 +153,6 @@ fn the_first_message_keeps_a_parent_of_any_depth() {
 #[test]
 fn a_span_names_its_message_for_json_and_opentelemetry() {
     let tell = run_chain(Route::OwnShard, 1, 0).fields;
-    assert_eq!(tell["name"], "hop");
     assert_eq!(tell["message_name"], "hop");
     assert_eq!(tell["otel.name"], "journal/hop");
     assert_eq!(tell["otel.kind"], "consumer");

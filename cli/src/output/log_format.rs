@@ -4,16 +4,11 @@ use std::fmt;
 use std::sync::OnceLock;
 
 use annulus_core::escape::printable;
-use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::field::{RecordFields, VisitOutput};
 use tracing_subscriber::fmt::FmtContext;
 use tracing_subscriber::fmt::format::{DefaultVisitor, FormatEvent, FormatFields, Writer};
 use tracing_subscriber::registry::LookupSpan;
-
-/// Fields that repeat a log line's content in Rust's `Debug` format. They are omitted from the text log, and kept in
-/// the JSON log because programs may read them.
-const JSON_ONLY: [&str; 2] = ["event", "death"];
 
 /// The id of the agent's node, as a JSON string.
 static NODE_ID: OnceLock<String> = OnceLock::new();
@@ -60,28 +55,9 @@ pub(crate) struct PrintableFields;
 impl<'writer> FormatFields<'writer> for PrintableFields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
         let mut text = String::new();
-        let mut visitor = TextFields(DefaultVisitor::new(Writer::new(&mut text), true));
+        let mut visitor = DefaultVisitor::new(Writer::new(&mut text), true);
         fields.record(&mut visitor);
-        visitor.0.finish()?;
+        visitor.finish()?;
         writer.write_str(&printable(&text))
-    }
-}
-
-/// A visitor that skips the fields in [`JSON_ONLY`].
-struct TextFields<'a>(DefaultVisitor<'a>);
-
-impl Visit for TextFields<'_> {
-    fn record_str(&mut self, field: &Field, value: &str) {
-        self.0.record_str(field, value);
-    }
-
-    fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        self.0.record_error(field, value);
-    }
-
-    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        if !JSON_ONLY.contains(&field.name()) {
-            self.0.record_debug(field, value);
-        }
     }
 }

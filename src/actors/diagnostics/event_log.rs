@@ -10,13 +10,11 @@ use super::problem_code::ProblemCode;
 const TARGET: &str = "annulus::actors::events";
 
 /// Logs an event. `unlogged` is the number of member events that the rate limit suppressed before this one.
-///
-/// The field `event` holds the event's debug form, because released JSON logs have it. The agent's text log omits it.
 pub(super) fn event(node: &str, event: &NodeEvent, unlogged: u64) {
     let unlogged = (unlogged > 0).then_some(unlogged);
     macro_rules! log {
         ($level:ident, $kind:literal, $message:literal, $($fields:tt)+) => {
-            tracing::$level!(target: TARGET, kind = $kind, $($fields)+, unlogged, node, ?event, $message)
+            tracing::$level!(target: TARGET, kind = $kind, $($fields)+, unlogged, node, $message)
         };
     }
     match event {

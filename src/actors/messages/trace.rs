@@ -57,8 +57,6 @@ macro_rules! message_span {
                 "shard_message",
                 table = table,
                 shard = shard,
-                // Released, but the JSON formatter uses the same key for the span's name.
-                name = $name,
                 message_name = $name,
                 otel.name = %format_args!("{}/{}", table, $name),
                 otel.kind = if $verb == Verb::ASK { "server" } else { "consumer" },

@@ -261,7 +261,7 @@ impl Supervisor {
     fn decide(&self, status: &ChildStatus, death: &Death, decision: tokio::sync::oneshot::Sender<Decision>) {
         if self.tree.allow_escalation() {
             ignore_panic(|| {
-                tracing::error!(actor = %status.name, cause = %death, ?death,
+                tracing::error!(actor = %status.name, cause = %death,
                     "actor crashed too often; restarting it and all actors started after it");
             });
             self.tree.restart_those_after(&status.name);
@@ -270,7 +270,7 @@ impl Supervisor {
             let _ = decision.send(Decision::GiveUp);
             self.tree.end(Exit::Failed { actor: status.name.clone(), cause: death.to_string() });
             ignore_panic(|| {
-                tracing::error!(actor = %status.name, cause = %death, ?death, "actor keeps crashing; stopping the node");
+                tracing::error!(actor = %status.name, cause = %death, "actor keeps crashing; stopping the node");
             });
         }
     }

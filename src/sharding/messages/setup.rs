@@ -62,7 +62,6 @@ impl ShardingBuilder {
     /// |---|---|
     /// | `table`, `shard` | The table's name and the shard's number |
     /// | `message_name` | The message's `NAME` |
-    /// | `name` | The same. Deprecated, because the JSON formatter uses this key for the span's name |
     /// | `otel.name` | `TABLE/NAME`, which becomes the span's name in OpenTelemetry |
     /// | `otel.kind` | `server` for an `ask`, and `consumer` for a `tell` |
     ///
