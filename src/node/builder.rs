@@ -12,9 +12,8 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Node, cbor_codec};
-use crate::actors::ring::heartbeat::hand_over::{Callback, InstanceOptions};
-use crate::actors::ring::heartbeat::range_change::RangeChange;
-use crate::actors::ring::heartbeat::transfers::HandOver;
+use crate::actors::ring::heartbeat::hand_over::InstanceOptions;
+use crate::actors::ring::heartbeat::transfers::{HandOver, TransferCallback};
 use crate::actors::supervision::supervisor::ExitGuard;
 use crate::actors::system::advertised_address::resolve_advertise_addr;
 use crate::actors::system::backends::Backends;
@@ -208,7 +207,7 @@ impl NodeBuilder {
     /// `hand_over_timeout`, so it must be safe to repeat. Calls do not overlap, except that a leave begins without
     /// waiting for the call for an earlier change.
     ///
-    /// A ring has one callback, so this replaces one from [`hand_over`](Self::hand_over).
+    /// A ring has one callback, so this replaces an earlier one.
     pub fn try_hand_over<F, E>(
         mut self,
         ring: impl Into<String>,
@@ -219,80 +218,10 @@ impl NodeBuilder {
         E: Display,
     {
         // The alternate form includes the causes of an `anyhow::Error`.
-        let callback = Callback::Transfers(Arc::new(move |call| {
+        let callback: TransferCallback = Arc::new(move |call| {
             let work = hand_over(call);
             Box::pin(async move { work.await.map_err(|error| format!("{error:#}")) })
-        }));
-        self.instance_options.hand_overs.insert(ring.into(), callback);
-        self
-    }
-
-    /// Registers a callback that transfers data when this node's instance gains or loses keys in `ring`.
-    ///
-    /// Prefer [`try_hand_over`](Self::try_hand_over), whose callback learns its reason and can fail. **The ranges of
-    /// this callback describe the whole ring, so it loses data that is placed in shuffle shards.** A node reports the
-    /// problem `configuration` if it also has [`shard_sizes`](Self::shard_sizes).
-    ///
-    /// The callback is called:
-    ///
-    /// - when the instance is JOINING and has its tokens, with the ranges that it takes over ([`RangeChange::gained`])
-    ///   and their current owners;
-    /// - when other instances have taken over ranges. Writes made while they were fetching still came to this instance,
-    ///   so it must send these ranges again;
-    /// - when the instance gains ranges from an instance that was forgotten;
-    /// - when the instance is LEAVING, with the ranges that it gives up ([`RangeChange::lost`]).
-    ///
-    /// The instance proceeds when the future completes or `hand_over_timeout` expires. A timeout is reported as a
-    /// problem. Heartbeats continue during the transfer.
-    ///
-    /// The future runs outside the node's thread and may block. It is dropped if it is no longer needed, and started
-    /// again if the actor that drives it restarts, so it must be safe to repeat.
-    ///
-    /// ```
-    /// # use annulus::{Config, Node, RangeChange};
-    /// # async fn fetch(_: &annulus::ring::RangeMove) {}
-    /// # async fn send(_: &annulus::ring::RangeMove) {}
-    /// # fn example(config: Config) {
-    /// let node = Node::builder(config).hand_over("ingester", |change: RangeChange| async move {
-    ///     for moved in change.gained() {
-    ///         fetch(moved).await;
-    ///     }
-    ///     for moved in change.lost() {
-    ///         send(moved).await;
-    ///     }
-    /// });
-    /// # }
-    /// ```
-    ///
-    /// If the next owner of a range is itself joining or leaving, `moved.to` also lists the instance that serves the
-    /// range in that owner's place.
-    ///
-    /// Your service has to handle these cases:
-    ///
-    /// 1. During a hand-over, a row of your data can arrive twice or late. The receiver must not let it overwrite a
-    ///    newer row.
-    /// 2. While the ring has fewer instances than the replication factor, every instance holds all keys. The existing
-    ///    instances then lose no ranges when a new one joins, so they do not send it the writes made while it was
-    ///    fetching. Start at least as many instances as the replication factor before you write data.
-    /// 3. A new owner lacks the rows that were written while it was fetching, until the previous owner has sent them. A
-    ///    read from the new owner alone can miss those rows. So can a read from two of three replicas, if several
-    ///    instances join at once, because both can be new. Let one instance join at a time or, in a zone-aware ring,
-    ///    the instances of one zone.
-    /// 4. With a replication factor of 1, writes go to the next owner while an instance leaves, but a `Read` lookup
-    ///    still returns the leaving instance. To see the latest writes, also read from the instance that
-    ///    `get(key, Write)` returns.
-    /// 5. A writer that sees a ring change late can write to a previous owner after that owner has finished handing
-    ///    over its data. To avoid losing such writes, an instance that receives a write should look up the key itself,
-    ///    and forward or reject the write if it does not own the key.
-    pub fn hand_over<F>(
-        mut self,
-        ring: impl Into<String>,
-        hand_over: impl Fn(RangeChange) -> F + Send + Sync + 'static,
-    ) -> Self
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let callback = Callback::Ranges(Arc::new(move |change| Box::pin(hand_over(change))));
+        });
         self.instance_options.hand_overs.insert(ring.into(), callback);
         self
     }
@@ -412,7 +341,7 @@ impl NodeBuilder {
         let is_joined = |name: &String| self.config.ring(name).is_some_and(|ring| ring.join);
         if let Some(name) = self.instance_options.hand_overs.keys().find(|name| !is_joined(name)) {
             let reason = format!("names ring {name:?}, which this node does not join");
-            return Err(StartError::config("NodeBuilder::hand_over", reason));
+            return Err(StartError::config("NodeBuilder::try_hand_over", reason));
         }
         #[cfg(feature = "messages")]
         if let Some(name) = self.instance_options.actors.keys().find(|name| !is_joined(name)) {

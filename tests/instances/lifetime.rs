@@ -9,7 +9,7 @@ use annulus::instances::{InstanceActorError, InstanceActors};
 use annulus::ring::InstanceState;
 use annulus::sharding::MessageErrorKind::*;
 use annulus::testing::{Cluster, RING};
-use annulus::{Config, Node, RangeChange};
+use annulus::{Config, HandOver, HandOverReason, Node};
 use parking_lot::Mutex;
 
 use super::replica::{ACTOR, AskId as _, Do, Fleet, Log, Push, Replica, SECOND, actor, builder, failure, reports};
@@ -80,18 +80,22 @@ fn the_actor_serves_both_hand_overs_and_finishes_its_handlers_before_the_leave_r
         let handles = shared_handles.clone();
         let results = shared_results.clone();
         // The hand-overs of node 1 ask its own actor through the other instance, at their beginning and at their end.
-        let hand_over = move |change: RangeChange| {
+        let hand_over = move |hand_over: HandOver| {
             let peer = handles.lock()[&0].clone();
             let results = results.clone();
             async move {
+                if hand_over.reason() == HandOverReason::Changed {
+                    return Ok(());
+                }
                 for wait in [1, 20] {
                     tokio::time::sleep(wait * SECOND).await;
-                    let result = peer.ask_id(&change.id, Do::List).await;
-                    results.lock().push((change.lost().next().is_some(), result));
+                    let result = peer.ask_id("node-1", Do::List).await;
+                    results.lock().push((hand_over.reason() == HandOverReason::Leaving, result));
                 }
+                std::io::Result::Ok(())
             }
         };
-        if number == 1 { node.hand_over(RING, hand_over) } else { node }
+        if number == 1 { node.try_hand_over(RING, hand_over) } else { node }
     }));
     handles.lock().insert(0, fleet.handle(0));
     let number = cluster.add();

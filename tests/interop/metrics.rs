@@ -8,7 +8,7 @@ use annulus::clock::Now;
 use annulus::config::{Config, PartitionRingConfig, StoreKind};
 use annulus::kv::LwwMap;
 use annulus::testing::Cluster;
-use annulus::{JSON_PREFIX, Node, RangeChange};
+use annulus::{JSON_PREFIX, Node};
 use annulus_testkit::checks::entries::{entries, section};
 use annulus_testkit::cluster::fleet::{self, MIRROR, RING, RING_KEY, RuntimeFile, WAIT_TIMEOUT, two_stores};
 use annulus_testkit::cluster::mixed_partitions::KEY;
@@ -117,7 +117,7 @@ async fn node(peer: &DskitPeer, runtime: &RuntimeFile) -> Node {
     two_stores(&mut config, StoreKind::Memberlist, StoreKind::Consul);
     // Nothing listens here, so the failure metrics get samples too.
     config.kv.consul.host = "127.0.0.1:1".to_owned();
-    Node::builder(config).hand_over(RING, |_: RangeChange| async {}).start().await.unwrap()
+    Node::builder(config).try_hand_over(RING, |_| async { std::io::Result::Ok(()) }).start().await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use annulus::ring::{Desc, InstanceState};
-use annulus::{Node, RangeChange};
+use annulus::{HandOver, Node};
 use annulus_testkit::checks::problems::wait_for_problem;
 use annulus_testkit::cluster::fleet::{RING, RING_KEY, until, until_with_state};
 use annulus_testkit::cluster::with_dskit::{
@@ -83,15 +83,13 @@ async fn instance_states_propagate_in_order_both_ways_and_never_regress() {
     };
     // The Annulus instance stays in JOINING and in LEAVING until its application releases it.
     let (gate, opened) = watch::channel(false);
-    let hand_over = move |_: RangeChange| {
+    let hand_over = move |_: HandOver| {
         let mut opened = opened.clone();
-        async move {
-            let _ = opened.wait_for(|open| *open).await;
-        }
+        async move { opened.wait_for(|open| *open).await.map(drop) }
     };
     let ours = async {
         let walker = builder(2, &[first.gossip()], |config| config.rings[0].replication_factor = 1);
-        let walker = walker.hand_over(RING, hand_over).start().await.unwrap();
+        let walker = walker.try_hand_over(RING, hand_over).start().await.unwrap();
         both_show(&one, &first, "node-2", "JOINING").await;
         gate.send_replace(true);
         both_show(&one, &first, "node-2", "ACTIVE").await;

@@ -2,39 +2,52 @@
 //! settings.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use annulus::ring::{InstanceState, Operation, RangeMove};
-use annulus::{Node, NodeBuilder, RangeChange, RingHandle};
+use annulus::ring::{InstanceState, Operation, Transfer};
+use annulus::{HandOver, HandOverReason, Node, NodeBuilder, RingHandle};
 use annulus_testkit::cluster::fleet::{Fleet, RING, until, until_with_state};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// The recorded hand-overs: keys gained, keys lost, and the other instances involved.
-type RecordedCalls = Arc<Mutex<Vec<(u64, u64, Vec<String>)>>>;
+/// The one tenant of these services. Its shard is the whole ring.
+const TENANT: &str = "all";
 
-fn keys<'a>(moves: impl Iterator<Item = &'a annulus::ring::RangeMove>) -> u64 {
-    moves.map(|one| one.range.keys()).sum()
+/// The hand-over of a join or a leave.
+#[derive(Clone, Debug, PartialEq)]
+struct Call {
+    reason: HandOverReason,
+    keys: u64,
+    /// The sender and the receiver of each transfer.
+    routes: Vec<String>,
 }
 
-/// Adds hand-over callbacks that record their arguments and finish when `go_on` is notified.
+type RecordedCalls = Arc<Mutex<Vec<Call>>>;
+
+/// Adds a hand-over callback that records its transfers and finishes when `go_on` is notified.
 fn noting(builder: NodeBuilder, told: &RecordedCalls, go_on: &Arc<Notify>) -> NodeBuilder {
     let told = told.clone();
     let go_on = go_on.clone();
-    builder.hand_over(RING, move |change: RangeChange| {
+    builder.try_hand_over(RING, move |hand_over: HandOver| {
         let told = told.clone();
         let go_on = go_on.clone();
         async move {
-            let others = change.moves.iter().flat_map(|one| one.from.iter().chain(&one.to));
-            let mut others: Vec<String> = others.filter(|id| **id != change.id).map(ToString::to_string).collect();
-            others.sort();
-            others.dedup();
-            told.lock().push((keys(change.gained()), keys(change.lost()), others));
+            if hand_over.reason() == HandOverReason::Changed {
+                return Ok(());
+            }
+            let transfers = hand_over.transfers(TENANT);
+            told.lock().push(Call {
+                reason: hand_over.reason(),
+                keys: transfers.iter().flat_map(|one| &one.ranges).map(|range| range.keys()).sum(),
+                routes: transfers.iter().map(|one| format!("{} to {}", one.from.id, one.to.id)).collect(),
+            });
             // A blocking callback must not delay anything else, including this node's heartbeats.
             std::thread::sleep(Duration::from_millis(200));
             go_on.notified().await;
+            io::Result::Ok(())
         }
     })
 }
@@ -58,13 +71,14 @@ async fn instance_waits_for_hand_over_before_becoming_active_and_before_leaving(
         async || state(&first, "node-2") == Some(InstanceState::Joining) && !told.lock().is_empty(),
     )
     .await;
-    let (gained, lost, from) = told.lock()[0].clone();
-    assert!(gained > 1 << 30 && lost == 0 && from == ["node-1"], "{gained} {lost} {from:?}");
+    let joining = told.lock()[0].clone();
+    assert_eq!(joining.reason, HandOverReason::Joining);
+    assert!(joining.keys > 1 << 30 && joining.routes == ["node-1 to node-2"], "{joining:?}");
     go_on.notify_one();
     until("the second one serves", async || state(&first, "node-2") == Some(InstanceState::Active)).await;
     let ring = first.ring(RING).unwrap();
     let owned: u64 = ring.snapshot().owned("node-2", Operation::Write).iter().map(|range| range.keys()).sum();
-    assert_eq!(owned, gained, "the hand-over ranges match the owned ranges");
+    assert_eq!(owned, joining.keys, "the hand-over ranges match the owned ranges");
     assert_eq!(ring.snapshot().instance("node-2").unwrap().versions, [(7, 3)].into());
 
     // A node applies only its own `shard_sizes` function, so the two nodes compute different shard sizes.
@@ -76,7 +90,10 @@ async fn instance_waits_for_hand_over_before_becoming_active_and_before_leaving(
 
     let leaving = tokio::spawn(async move { second.leave().await });
     until("the second one gives its keys away", async || told.lock().len() == 2).await;
-    assert_eq!(told.lock()[1], (0, gained, vec!["node-1".to_owned()]));
+    assert_eq!(
+        told.lock()[1],
+        Call { reason: HandOverReason::Leaving, keys: owned, routes: vec!["node-2 to node-1".to_owned()] }
+    );
     until("it is LEAVING", async || state(&first, "node-2") == Some(InstanceState::Leaving)).await;
     go_on.notify_one();
     let report = leaving.await.unwrap();
@@ -86,19 +103,21 @@ async fn instance_waits_for_hand_over_before_becoming_active_and_before_leaving(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hand_over_panic_or_timeout_is_reported_and_the_instance_becomes_active() {
-    let mut fleet = Fleet::empty(|number, config| {
+    let mut fleet = Fleet::empty(|_, config| {
         config.rings[0].replication_factor = 1;
-        config.rings[0].hand_over_timeout = Duration::from_secs(if number == 3 { 1 } else { 60 });
+        config.rings[0].hand_over_timeout = Duration::from_secs(1);
     });
     let _first = fleet.add(1).await;
-    let panics = fleet.builder(2).hand_over(RING, |_| async { panic!("on purpose") }).start().await.unwrap();
-    let hangs = fleet.builder(3).hand_over(RING, |_| std::future::pending()).start().await.unwrap();
-    for (node, code) in [(&panics, "hand_over_panicked"), (&hangs, "hand_over_late")] {
+    let panic = async |_: HandOver| -> io::Result<()> { panic!("on purpose") };
+    let panics = fleet.builder(2).try_hand_over(RING, panic).start().await.unwrap();
+    let hangs =
+        fleet.builder(3).try_hand_over(RING, |_| std::future::pending::<io::Result<()>>()).start().await.unwrap();
+    for (node, code) in [(&panics, "hand_over_failed"), (&panics, "hand_over_late"), (&hangs, "hand_over_late")] {
         until(&format!("{} serves", node.id()), async || state(node, node.id()) == Some(InstanceState::Active)).await;
         let problems = node.problems();
         assert!(problems.iter().any(|problem| problem.code == code && problem.subject == RING), "{problems:?}");
     }
-    let nobody = fleet.builder(4).hand_over("another", |_| async {}).start().await.unwrap_err();
+    let nobody = fleet.builder(4).try_hand_over("another", panic).start().await.unwrap_err();
     assert!(nobody.to_string().contains("another"), "{nobody}");
 }
 
@@ -120,22 +139,17 @@ fn receive(receivers: &Receivers, rows: &Rows, id: &str, key: u32) {
 /// Adds an application that slowly copies rows during hand-over.
 fn keeping(builder: NodeBuilder, rows: &Rows) -> NodeBuilder {
     let rows = rows.clone();
-    builder.hand_over(RING, move |change: RangeChange| {
+    builder.try_hand_over(RING, move |hand_over: HandOver| {
         let rows = rows.clone();
         async move {
-            let copy = |from: &str, to: &str, one: &RangeMove| {
+            for Transfer { from, to, ranges, .. } in hand_over.transfers(TENANT) {
                 let mut rows = rows.lock();
-                let found: Vec<u32> =
-                    rows.get(from).into_iter().flatten().copied().filter(|key| one.range.contains(*key)).collect();
-                rows.entry(to.to_owned()).or_default().extend(found);
-            };
-            for one in change.gained() {
-                one.from.iter().for_each(|from| copy(from, &change.id, one));
-            }
-            for one in change.lost() {
-                one.to.iter().for_each(|to| copy(&change.id, to, one));
+                let held = rows.get(&*from.id).into_iter().flatten().copied();
+                let found: Vec<u32> = held.filter(|key| ranges.iter().any(|range| range.contains(*key))).collect();
+                rows.entry(to.id.to_string()).or_default().extend(found);
             }
             tokio::time::sleep(Duration::from_millis(300)).await;
+            io::Result::Ok(())
         }
     })
 }

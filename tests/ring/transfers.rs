@@ -1,4 +1,4 @@
-//! Tests the hand-over that knows its reason and its tenants, and can fail.
+//! Tests the hand-over's reasons, tenants and failures, in virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -295,16 +295,4 @@ fn a_lookback_keeps_the_instance_that_a_join_has_displaced() {
     assert_eq!(readers(), [displaced.as_str(), "node-3"]);
     fleet.cluster.advance(35 * SECOND);
     assert_eq!(readers(), ["node-3"]);
-}
-
-#[test]
-fn the_callback_for_whole_rings_is_reported_if_tenants_have_shards() {
-    let builder = Cluster::builder(3).build_with(|number, node| match number {
-        0 => node.hand_over(RING, |_| async {}).shard_sizes(|_, _| 1),
-        1 => node.hand_over(RING, |_| async {}),
-        _ => node.try_hand_over(RING, |_| async { std::io::Result::Ok(()) }).shard_sizes(|_, _| 1),
-    });
-    let cluster = builder.start();
-    let is_warned = |node: &annulus::Node| node.problems().iter().any(|problem| problem.text.contains("try_hand_over"));
-    assert_eq!(Vec::from_iter(cluster.nodes().map(is_warned)), [true, false, false]);
 }

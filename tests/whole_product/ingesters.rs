@@ -117,10 +117,10 @@ mod slow {
         assert!(failures.is_empty(), "{} seeds failed:\n{}", failures.len(), failures.join("\n"));
     }
 
-    /// Shows why `NodeBuilder::hand_over` is reported beside shard sizes, and that the clients notice a loss.
+    /// Shows that the clients notice a loss.
     #[test]
-    fn the_moves_of_the_whole_ring_lose_lines() {
-        let mut fleet = Fleet::start(0, 2, Callback::WholeRing);
+    fn a_hand_over_that_copies_nothing_loses_lines() {
+        let mut fleet = Fleet::start(0, 2, Callback::Idle);
         fleet.write("small-0", 100);
         let replace = AssertUnwindSafe(|| {
             episodes::replace_every_ingester(&mut fleet);

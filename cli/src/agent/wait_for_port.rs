@@ -1,9 +1,10 @@
 //! `--wait-for-port`: waits for the server that a sidecar agent represents. The ring advertises that server's address,
 //! so the agent's instances stay JOINING until the server accepts connections.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
-use annulus::{Node, NodeBuilder, RangeChange, Severity};
+use annulus::{HandOver, HandOverReason, Node, NodeBuilder, Severity};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -33,13 +34,13 @@ impl PortWaiter {
         let joined = builder.config().rings.iter().filter(|ring| ring.join).map(|ring| ring.name.clone());
         for ring in joined.collect::<Vec<_>>() {
             let accepts = self.accepts.subscribe();
-            builder = builder.hand_over(ring, move |change: RangeChange| {
+            builder = builder.try_hand_over(ring, move |hand_over: HandOver| {
                 let mut accepts = accepts.clone();
                 async move {
-                    // An instance that was already in the ring is serving or leaving, so it does not wait.
-                    if change.before.instance(&change.id).is_none() {
+                    if matches!(hand_over.reason(), HandOverReason::Joining | HandOverReason::Returning) {
                         drop(accepts.wait_for(|accepts| *accepts).await);
                     }
+                    Ok::<_, Infallible>(())
                 }
             });
         }

@@ -172,8 +172,6 @@ pub struct LifecycleDurable {
     unwritten: Option<&'static str>,
     /// The id and deadline of the current hand-over.
     hand_over: Option<(u64, Instant)>,
-    /// Whether the instance was ACTIVE when shutdown began.
-    served: bool,
     /// Whether the instance found the LEAVING entry of its previous run.
     returned: bool,
     /// Whether the shutdown removes the entry.
@@ -249,7 +247,6 @@ impl Lifecycle {
             ready: false,
             unwritten: None,
             hand_over: None,
-            served: false,
             returned: false,
             unregisters: config.unregister_on_shutdown,
         };

@@ -117,9 +117,8 @@ impl Heartbeat {
                 Output::HandOver { id, leaving } => self.hand_over(id, leaving, ctx),
                 Output::HandOverLate => {
                     self.record_hand_over(false);
-                    match &self.shared.transfers {
-                        Some(transfers) => transfers.give_up(&self.shared, self.lifecycle.is_leaving()),
-                        None => reports::hand_over_late(&self.shared, None),
+                    if let Some(transfers) = &self.shared.transfers {
+                        transfers.give_up(&self.shared, self.lifecycle.is_leaving());
                     }
                 }
                 Output::Ready => tracing::info!(ring = %self.shared.ring, "instance is ready"),
@@ -141,20 +140,16 @@ impl Heartbeat {
 
     /// Starts the hand-over of a join or a leave.
     fn hand_over(&mut self, id: u64, leaving: bool, ctx: &mut Context<Self>) {
+        let Some(transfers) = self.shared.transfers.clone() else { return };
         self.hand_over_started = leaving.then(|| self.shared.env.instant());
         let reason = HandOverReason::of(&self.lifecycle, leaving);
         let shared = self.shared.clone();
-        let work = async move {
-            match &shared.transfers {
-                Some(transfers) => transfers.run(&shared, reason).await.then_some(true),
-                None => Some(hand_over::run(shared.clone(), leaving).await),
-            }
-        };
+        let work = async move { transfers.run(&shared, reason).await };
         ctx.spawn(work.into_actor(self).map(move |is_done, this, ctx| {
-            // An aborted hand-over has no result.
-            let Some(is_done) = is_done else { return };
-            this.record_hand_over(is_done);
-            this.input(Input::HandedOver(id), ctx);
+            if is_done {
+                this.record_hand_over(true);
+                this.input(Input::HandedOver(id), ctx);
+            }
         }));
     }
 

@@ -22,7 +22,7 @@ use crate::actors::membership::members::Members;
 use crate::actors::membership::shared::MembershipShared;
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::migration::multi_store::Shadow;
-use crate::actors::ring::heartbeat::hand_over::{self, Callback, InstanceOptions};
+use crate::actors::ring::heartbeat::hand_over::InstanceOptions;
 use crate::actors::ring::heartbeat::read_only::ReadOnlyFile;
 use crate::actors::ring::heartbeat::shared::{HeartbeatShared, LifecycleMetrics, OwnInstance};
 use crate::actors::ring::heartbeat::tokens_file;
@@ -212,14 +212,8 @@ fn start_heartbeat(
     instance_options: &InstanceOptions,
 ) -> (Arc<HeartbeatShared>, Addr<Heartbeat>) {
     let callback = instance_options.hand_overs.get(&ring.name);
-    let (hand_over, transfers) = match callback.cloned() {
-        Some(Callback::Ranges(callback)) => (Some(callback), None),
-        Some(Callback::Transfers(callback)) => (None, Some(Arc::new(Transfers::new(callback, instance_options)))),
-        None => (None, None),
-    };
-    if hand_over.is_some() && instance_options.shard_sizes.is_some() {
-        reports::hand_over_ignores_tenants(events, ring);
-    }
+    let transfers =
+        callback.map(|callback| Arc::new(Transfers::new(callback.clone(), instance_options.shard_sizes.clone())));
     let (generator, join_behind) = generator(config, ring);
     let tokens_file = (!ring.tokens_file_path.is_empty()).then(|| PathBuf::from(&ring.tokens_file_path));
     let tokens = tokens_file.as_deref().map(|path| reports::loaded(events, ring, path, tokens_file::load(path)));
@@ -244,7 +238,6 @@ fn start_heartbeat(
             join_after: ring.join_after,
             join_behind,
             hand_over: callback.is_some().then_some(ring.hand_over_timeout),
-            hands_over_before_active: transfers.is_some(),
             min_ready_duration: ring.min_ready_duration,
             final_sleep: ring.final_sleep,
             unregister_on_shutdown: ring.unregister_on_shutdown,
@@ -273,9 +266,6 @@ fn start_heartbeat(
         durable: Mutex::new(None),
         unregisters: AtomicBool::new(ring.unregister_on_shutdown),
         transfers,
-        hand_over,
-        held: tokio::sync::Mutex::new(None),
-        handing_over: Mutex::new(None),
         exit: spawner.tree.exit(),
         finished: watch::Sender::new(None),
         counts: LifecycleMetrics::default(),
@@ -285,8 +275,8 @@ fn start_heartbeat(
     #[cfg(feature = "messages")]
     spawner.spawn_task(shared.actors.stop_when_dropped());
     let address = spawner.spawn_in(context, format!("heartbeat/{}", ring.name), Heartbeat::new(shared.clone()));
-    if callback.is_some() {
-        task::spawn_local(hand_over::follow(shared.clone()));
+    if let Some(transfers) = shared.transfers.clone() {
+        task::spawn_local(transfers.follow(shared.clone()));
     }
     (shared, address)
 }

@@ -12,8 +12,8 @@ use annulus::config::{Config, ReadyWithoutSeeds, StoreKind, StoreName};
 use annulus::instances::InstanceActors;
 use annulus::sharding::ShardMessage;
 use annulus::testing::Cluster;
-use annulus::{Node, Operation, RangeChange, RingHandle};
-use ingester::actor::{ACTOR, Adopt, Ingester, Push, Read};
+use annulus::{Node, Operation, RingHandle};
+use ingester::actor::{ACTOR, Ingester};
 use ingester::replication::{Ingesters, RING, prepare, ring_config};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -55,8 +55,8 @@ impl Handler<Crash> for Ingester {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Callback {
     Example,
-    /// Copies the ranges from `NodeBuilder::hand_over`.
-    WholeRing,
+    /// Copies nothing.
+    Idle,
 }
 
 /// What the nodes find when they start.
@@ -140,14 +140,12 @@ impl Fleet {
         });
         let builder = builder.build_with({
             let server = server.clone();
-            let services = services.clone();
             move |number, node| {
                 let node = prepare(node).backend(CENTRAL, Link { server: server.clone(), node: number });
                 if callback == Callback::Example || GATEWAYS.contains(&number) {
                     return node;
                 }
-                let services = services.clone();
-                node.hand_over(RING, move |change| copy_ranges(services.clone(), number, change))
+                node.try_hand_over(RING, |_| async { std::io::Result::Ok(()) })
             }
         });
         let builder = builder.service({
@@ -287,28 +285,4 @@ async fn start_service(node: &Node, log: PathBuf) -> Ingesters {
         None => InstanceActors::builder(&ring, ACTOR).start_gateway().unwrap(),
     };
     Ingesters { ring, actors, lookback: 2 * HAND_OVER_TIMEOUT }
-}
-
-/// Copies every tenant's lines by the moves of the whole ring.
-async fn copy_ranges(services: Services, number: usize, change: RangeChange) {
-    let Some(ingesters) = services.lock().get(&number).cloned() else { return };
-    let own = std::slice::from_ref(&change.id);
-    for tenant in TENANTS {
-        for moved in change.gained().chain(change.lost()) {
-            let is_gained = moved.to.contains(&change.id);
-            let read = Read { tenant: tenant.to_owned(), ranges: vec![moved.range], after: None };
-            for from in if is_gained { &moved.from[..] } else { own } {
-                for to in if is_gained { own } else { &moved.to[..] } {
-                    copy(&ingesters, from, to, read.clone()).await;
-                }
-            }
-        }
-    }
-}
-
-async fn copy(ingesters: &Ingesters, from: &str, to: &str, read: Read) -> Option<()> {
-    let ring = ingesters.ring.snapshot();
-    let tenant = read.tenant.clone();
-    let lines = ingesters.actors.ask(ring.instance(from)?, read).await.ok()?;
-    ingesters.actors.ask(ring.instance(to)?, Adopt(Push { tenant, lines })).await.ok()?.ok()
 }

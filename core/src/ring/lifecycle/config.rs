@@ -37,8 +37,6 @@ pub struct LifecycleConfig {
     /// The time limit for a hand-over. If set, [`Output::HandOver`](super::Output::HandOver) asks the application to
     /// fetch its data while JOINING and to transfer it while LEAVING. Default none.
     pub hand_over: Option<Duration>,
-    /// Whether an instance that leaves before it is ACTIVE hands over its data too. Default `false`.
-    pub hands_over_before_active: bool,
     /// How long the instance must be ACTIVE and visible in its node's view of the ring before it is ready. Default 15
     /// s.
     pub min_ready_duration: Duration,
@@ -81,7 +79,6 @@ impl LifecycleConfig {
             join_after: Duration::ZERO,
             join_behind: None,
             hand_over: None,
-            hands_over_before_active: false,
             min_ready_duration: Duration::from_secs(15),
             final_sleep: Duration::ZERO,
             unregister_on_shutdown: true,

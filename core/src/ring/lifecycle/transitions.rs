@@ -350,7 +350,6 @@ impl Lifecycle {
             // The registration may have been applied even if it was reported as failed.
             Phase::Registering => self.unregister(now),
             Phase::Waiting { .. } | Phase::Observing { .. } | Phase::Active => {
-                self.life.served = self.life.own.state == InstanceState::Active;
                 self.set_state(InstanceState::Leaving);
                 self.life.phase = Phase::Leaving { give_up: now.mono + self.shutdown_write_timeout() };
                 // Reset the backoff, so that shutdown writes immediately.
@@ -362,10 +361,7 @@ impl Lifecycle {
 
     fn sleep(&mut self, now: Now) {
         self.life.phase = Phase::Sleeping { until: now.mono + self.config.final_sleep };
-        self.life.hand_over = None;
-        if self.life.served || self.config.hands_over_before_active {
-            self.hand_over(now, true);
-        }
+        self.hand_over(now, true);
     }
 
     fn unregister(&mut self, now: Now) {

@@ -47,14 +47,6 @@ pub(in crate::actors) fn loaded(
     tokens
 }
 
-/// Reports that a ring has the callback for whole rings, although its tenants have shuffle shards.
-pub(in crate::actors) fn hand_over_ignores_tenants(events: &EventHub, ring: &RingConfig) {
-    let text = "NodeBuilder::hand_over is combined with NodeBuilder::shard_sizes. Its ranges describe the whole ring, so \
-                data that is placed with tenant_shard is lost when instances join or leave. Use \
-                NodeBuilder::try_hand_over instead";
-    events.raise(ProblemCode::Configuration, &format!("hand_over({})", ring.name), Severity::Warning, text);
-}
-
 /// Reports that conflicting tokens were regenerated.
 pub(super) fn tokens_regenerated(shared: &HeartbeatShared, given_up: &SurrenderedTokens) {
     let file = shared.tokens_file.as_ref().map_or(String::new(), |path| format!(" (tokens file {})", path.display()));
@@ -109,16 +101,6 @@ pub(super) fn hand_over_failed(shared: &HeartbeatShared, error: &str) {
          some keys lack their data, so start and stop no further instances"
     );
     shared.events.raise(ProblemCode::HandOverFailed, &shared.ring, Severity::Warning, text);
-}
-
-/// Reports that the hand-over callback panicked.
-pub(super) fn hand_over_panicked(shared: &HeartbeatShared, leaving: bool, error: &dyn std::error::Error) {
-    let what = if leaving { "sending the data of a leaving instance" } else { "fetching or sending data" };
-    let text = format!(
-        "the application's hand-over callback panicked while {what}: {error}. The instance continued without the \
-         transfer, so data written earlier may be missing on the new owners. Fix the callback"
-    );
-    shared.events.raise_for(ONE_OFF_TTL, ProblemCode::HandOverPanicked, &shared.ring, Severity::Warning, text);
 }
 
 /// Reports that another process writes this instance's entry.

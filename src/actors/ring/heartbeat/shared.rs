@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use annulus_core::kv::{SharedStore, StoreKind};
+use annulus_core::ring::InstanceState;
 use annulus_core::ring::lifecycle::{LifecycleConfig, LifecycleDurable};
-use annulus_core::ring::{InstanceState, Snapshot};
 use arc_swap::ArcSwap;
-use futures_util::future::{AbortHandle, BoxFuture};
 use parking_lot::Mutex;
 
-use super::range_change::RangeChange;
 use super::read_only::ReadOnlyFile;
 use super::transfers::Transfers;
 use crate::actors::diagnostics::events::EventHub;
@@ -25,9 +23,6 @@ use crate::actors::supervision::exit::Exit;
 use crate::env::Env;
 use crate::histogram::Histogram;
 use crate::task::watch;
-
-/// The application's callback that fetches and sends data when key ownership changes.
-pub(crate) type RangeCallback = Arc<dyn Fn(RangeChange) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The status of this node's instance in a ring.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
@@ -93,12 +88,6 @@ pub(crate) struct HeartbeatShared {
     pub(crate) unregisters: AtomicBool,
     /// The callback from `NodeBuilder::try_hand_over`, with its progress.
     pub(crate) transfers: Option<Arc<Transfers>>,
-    /// The callback from `NodeBuilder::hand_over`.
-    pub(crate) hand_over: Option<RangeCallback>,
-    /// The snapshot last passed to the callback. Locked while the callback runs.
-    pub(crate) held: tokio::sync::Mutex<Option<Arc<Snapshot>>>,
-    /// Aborts the running hand-over.
-    pub(crate) handing_over: Mutex<Option<AbortHandle>>,
     /// How the node ended, once it has.
     pub(crate) exit: watch::Receiver<Option<Exit>>,
     /// The result of leaving the ring, once finished. An error names the write that failed and the cause.

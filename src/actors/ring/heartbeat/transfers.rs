@@ -1,13 +1,14 @@
 //! Runs the callback from `NodeBuilder::try_hand_over`, and repeats it until it succeeds.
 
 mod call;
+mod own_state;
 mod retries;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::ring::{Instance, Snapshot, TransferPlan};
+use annulus_core::ring::{Instance, InstanceState, Snapshot, TransferPlan};
 use futures_util::future::{AbortHandle, Abortable, BoxFuture, Either, select};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -15,8 +16,9 @@ use tokio::time::{Instant, timeout};
 
 pub use self::call::{HandOver, HandOverReason};
 use self::call::{Named, TenantSizes};
+use self::own_state::{wait_until_listed, wait_until_unrouted};
 use self::retries::{Failure, Retries, wait_for_change};
-use super::hand_over::{InstanceOptions, ShardSizes, wait_until_listed, wait_until_unrouted};
+use super::hand_over::ShardSizes;
 use super::reports;
 use super::shared::HeartbeatShared;
 
@@ -28,6 +30,8 @@ pub(crate) struct Transfers {
     shard_sizes: Option<ShardSizes>,
     /// Locked until the callback has caught up with the ring.
     followed: tokio::sync::Mutex<Followed>,
+    /// Aborts the hand-over of the current join or leave.
+    running: Mutex<Option<AbortHandle>>,
     /// The last error since the current join or leave began.
     last_error: Mutex<Option<String>>,
     /// A description of the failure, if the leave has given up its hand-over.
@@ -45,11 +49,12 @@ struct Followed {
 }
 
 impl Transfers {
-    pub(crate) fn new(callback: TransferCallback, options: &InstanceOptions) -> Self {
+    pub(crate) fn new(callback: TransferCallback, shard_sizes: Option<ShardSizes>) -> Self {
         Self {
             callback,
-            shard_sizes: options.shard_sizes.clone(),
+            shard_sizes,
             followed: tokio::sync::Mutex::default(),
+            running: Mutex::default(),
             last_error: Mutex::default(),
             unfinished: Mutex::default(),
         }
@@ -59,7 +64,7 @@ impl Transfers {
     /// [`Transfers::give_up`] has aborted it.
     pub(super) async fn run(&self, shared: &HeartbeatShared, reason: HandOverReason) -> bool {
         let (handle, registration) = AbortHandle::new_pair();
-        if let Some(earlier) = shared.handing_over.lock().replace(handle) {
+        if let Some(earlier) = self.running.lock().replace(handle) {
             earlier.abort();
         }
         *self.last_error.lock() = None;
@@ -101,7 +106,7 @@ impl Transfers {
 
     /// Ends the hand-over of a join or a leave that has run out of time, and reports it.
     pub(super) fn give_up(&self, shared: &HeartbeatShared, leaving: bool) {
-        if let Some(running) = shared.handing_over.lock().take() {
+        if let Some(running) = self.running.lock().take() {
             running.abort();
         }
         let error = self.last_error.lock().clone();
@@ -117,8 +122,30 @@ impl Transfers {
         self.unfinished.lock().clone()
     }
 
+    /// Calls the callback for each change of the ring while the instance is active, until the node ends.
+    ///
+    /// A new owner fetches its data before it becomes active. Writes between the fetch and the activation still go to
+    /// the previous owners, so their callbacks must run too.
+    pub(crate) async fn follow(self: Arc<Self>, shared: Arc<HeartbeatShared>) {
+        let mut published = shared.view.published.subscribe();
+        let mut exit = shared.exit.clone();
+        let serves =
+            |ring: &Snapshot| ring.instance(&shared.config.id).is_some_and(|own| own.state == InstanceState::Active);
+        loop {
+            published.borrow_and_update();
+            if serves(&shared.view.snapshot.load()) {
+                self.catch_up(&shared).await;
+            }
+            tokio::select! {
+                biased;
+                _ = exit.wait_for(Option::is_some) => return,
+                changed = published.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
     /// Calls the callback until it has handled the current ring, or the node has ended.
-    pub(super) async fn catch_up(&self, shared: &HeartbeatShared) {
+    async fn catch_up(&self, shared: &HeartbeatShared) {
         let mut followed = self.followed.lock().await;
         let mut exit = shared.exit.clone();
         let work = async {

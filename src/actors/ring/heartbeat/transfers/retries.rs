@@ -11,7 +11,7 @@ use annulus_core::backoff::Backoff;
 use annulus_core::ring::{InstanceState, Operation, Snapshot};
 use tokio::time::{Instant, timeout};
 
-use crate::actors::ring::heartbeat::hand_over::LEAVING_VISIBLE_TIMEOUT;
+use super::own_state::LEAVING_VISIBLE_TIMEOUT;
 use crate::actors::ring::heartbeat::reports;
 use crate::actors::ring::heartbeat::shared::HeartbeatShared;
 
