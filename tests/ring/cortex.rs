@@ -54,10 +54,14 @@ impl Recording {
             let one = Instance { addr, zone, state, timestamp, registered_timestamp, tokens, ..Instance::default() };
             desc.instances.insert(id.into(), one);
         }
-        let options =
-            RingOptions { replication_factor: self.factor, zone_awareness: self.zone_aware, ..RingOptions::default() };
+        let options = RingOptions {
+            replication_factor: self.factor,
+            zone_awareness: self.zone_aware,
+            placement,
+            ..RingOptions::default()
+        };
         // Start from an empty ring, as a node does.
-        Arc::new(Snapshot::build_with(&Desc::default(), &options, placement, NOW).with_health(&desc, NOW))
+        Arc::new(Snapshot::build(&Desc::default(), &options, NOW).with_health(&desc, NOW))
     }
 
     fn check_lookups(&self, ring: &Arc<Snapshot>) {
@@ -174,7 +178,7 @@ fn two_zones_hold_three_replicas_and_tolerate_a_readonly_instance() {
 
     let snapshot = ring.snapshot();
     let changes = [PlannedChange::Remove { id: "node-3".to_owned() }];
-    let plan = Plan::of_with(snapshot.desc(), snapshot.options(), snapshot.placement(), &changes).unwrap();
+    let plan = Plan::of(snapshot.desc(), snapshot.options(), &changes).unwrap();
     assert_eq!(plan.instances.iter().map(|one| one.keys_after).collect::<Vec<_>>(), [1 << 32, 1 << 32, 1 << 32, 0]);
 
     let template = snapshot.desc().instances.get("node-0").unwrap();

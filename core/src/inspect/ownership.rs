@@ -287,8 +287,9 @@ pub(super) fn moved_keys(before: (&Desc, Option<Replicas>), after: (&Desc, Optio
     let build = |(ring, replication): (&Desc, Option<Replicas>)| {
         let first = Replicas { factor: 1, zone_aware: false, placement: Placement::Dskit };
         let Replicas { factor, zone_aware, placement } = replication.unwrap_or(first);
-        let options = RingOptions { replication_factor: factor, zone_awareness: zone_aware, ..RingOptions::default() };
-        Snapshot::build_with(ring, &options, placement, Duration::ZERO)
+        let options =
+            RingOptions { replication_factor: factor, zone_awareness: zone_aware, placement, ..RingOptions::default() };
+        Snapshot::build(ring, &options, Duration::ZERO)
     };
     build(before).owners_changed(&build(after))
 }

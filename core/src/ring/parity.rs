@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use super::desc::{Desc, Instance};
 use super::lookup::options::RingOptions;
-use super::lookup::placement::Placement;
 use super::lookup::snapshot::Snapshot;
 use super::merge::future_timestamps::{Horizon, MAX_CLOCK_SKEW};
 use crate::clock::Now;
@@ -169,19 +168,6 @@ impl RingParity {
         now: Now,
         dated: &mut Differences,
     ) -> Self {
-        Self::compare_with(primary, secondary, options, Placement::default(), in_flight, now, dated)
-    }
-
-    /// Like [`RingParity::compare`], with `placement` choosing the replicas.
-    pub(crate) fn compare_with(
-        primary: [&Desc; 2],
-        secondary: &Desc,
-        options: &RingOptions,
-        placement: Placement,
-        in_flight: Duration,
-        now: Now,
-        dated: &mut Differences,
-    ) -> Self {
         let [first, last] = primary;
         let mono = now.mono;
         let now = now.unix;
@@ -243,7 +229,7 @@ impl RingParity {
         if last.digest() != secondary.digest() {
             let moved = |replication_factor| {
                 let options = RingOptions { replication_factor, ..options.clone() };
-                let build = |desc| Snapshot::build_with(desc, &options, placement, now);
+                let build = |desc| Snapshot::build(desc, &options, now);
                 build(last).owners_changed(&build(secondary)) as f64 / 2_f64.powi(32)
             };
             parity.ownership_delta = moved(1);

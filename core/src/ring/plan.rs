@@ -11,7 +11,6 @@ use serde::Serialize;
 use super::desc::{Desc, Instance, InstanceState};
 use super::lookup::operation::Operation;
 use super::lookup::options::RingOptions;
-use super::lookup::placement::Placement;
 use super::lookup::ranges::Segments;
 use super::lookup::snapshot::Snapshot;
 use super::tokens::{key_hash, random_tokens, taken_tokens};
@@ -166,19 +165,6 @@ impl Plan {
     /// Returns [`PlanError`] if a change names an unknown instance or adds an existing one, or if the changes need more
     /// than 4,194,304 new tokens.
     pub fn of(ring: &Desc, options: &RingOptions, changes: &[PlannedChange]) -> Result<Self, PlanError> {
-        Self::of_with(ring, options, Placement::default(), changes)
-    }
-
-    /// Like [`Plan::of`], with `placement` choosing the replicas.
-    ///
-    /// # Errors
-    /// As [`Plan::of`].
-    pub fn of_with(
-        ring: &Desc,
-        options: &RingOptions,
-        placement: Placement,
-        changes: &[PlannedChange],
-    ) -> Result<Self, PlanError> {
         if new_tokens(ring, changes) > MAX_NEW_TOKENS {
             return Err(PlanError::TooManyTokens { limit: MAX_NEW_TOKENS });
         }
@@ -188,7 +174,7 @@ impl Plan {
         for change in changes {
             draft.apply(change)?;
         }
-        let build = |ring, options| Snapshot::build_with(ring, options, placement, Duration::ZERO);
+        let build = |ring, options| Snapshot::build(ring, options, Duration::ZERO);
         Ok(Self::between(&build(ring, options), &build(&draft.ring, &draft.options)))
     }
 

@@ -31,11 +31,11 @@ pub struct RingSettings {
 impl RingSettings {
     /// Returns the settings of the ring with this store key.
     #[must_use]
-    pub fn of_ring(key: &str, options: &RingOptions, placement: Placement) -> Self {
+    pub fn of_ring(key: &str, options: &RingOptions) -> Self {
         Self {
             key: key_hash(key),
             replicas: u8::try_from(options.replication_factor.max(1)).unwrap_or(u8::MAX),
-            flags: flag(ZONE_AWARE, options.zone_awareness) | flag(CORTEX, placement == Placement::Cortex),
+            flags: flag(ZONE_AWARE, options.zone_awareness) | flag(CORTEX, options.placement == Placement::Cortex),
             names: hash_of_set(options.excluded_zones.iter().map(String::as_str)),
         }
     }
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     fn ring(key: &str, replication_factor: usize) -> RingSettings {
-        RingSettings::of_ring(key, &RingOptions { replication_factor, ..RingOptions::default() }, Placement::Dskit)
+        RingSettings::of_ring(key, &RingOptions { replication_factor, ..RingOptions::default() })
     }
 
     fn compare(local: &[RingSettings], remote: &[RingSettings]) -> Vec<String> {

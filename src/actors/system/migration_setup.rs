@@ -74,7 +74,6 @@ pub(super) fn start_mirror(
         observer: config.node.observer,
         teardown: config.migration.teardown,
         rings: config.rings.iter().map(|ring| (config.kv.full_key(&ring.key), options(ring))).collect_map(),
-        placements: config.rings.iter().map(|ring| (config.kv.full_key(&ring.key), ring.placement)).collect_map(),
         heartbeat_timeout,
         // Cap the retry backoff, so that the node notices a store's recovery before the heartbeats in that store become
         // stale.

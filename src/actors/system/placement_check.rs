@@ -20,9 +20,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the name and settings of each ring and partition ring.
 fn local_settings(config: &Config) -> Vec<(&str, RingSettings)> {
-    let rings = config.rings.iter().map(|ring| {
-        (ring.name.as_str(), RingSettings::of_ring(&config.kv.full_key(&ring.key), &options(ring), ring.placement))
-    });
+    let rings = config
+        .rings
+        .iter()
+        .map(|ring| (ring.name.as_str(), RingSettings::of_ring(&config.kv.full_key(&ring.key), &options(ring))));
     let partition_rings = config.partition_rings.iter().map(|ring| {
         let instances = ring.instances(config).and_then(|name| config.ring(name)).map_or("", |ring| ring.key.as_str());
         let [key, instances] = [ring.key.as_str(), instances].map(|key| config.kv.full_key(key));

@@ -99,15 +99,8 @@ pub(super) fn start_ring(
         members: members.cloned(),
         watcher: watcher_context.address().recipient(),
     };
-    let shared = RingShared::new(
-        ring.name.clone(),
-        key.clone(),
-        (&options, ring.placement),
-        health_clock(ring),
-        source,
-        events.clone(),
-        links,
-    );
+    let shared =
+        RingShared::new(ring.name.clone(), key.clone(), &options, health_clock(ring), source, events.clone(), links);
     let joined = heartbeat_context.map(|context| {
         start_heartbeat(spawner, context, config, ring, &shared, store, mirror, gossip, events, instance_options)
     });
@@ -125,6 +118,7 @@ pub(super) fn options(ring: &RingConfig) -> RingOptions {
         replication_factor: usize::try_from(ring.replication_factor).unwrap_or(usize::MAX),
         zone_awareness: ring.zone_awareness_enabled,
         excluded_zones: ring.excluded_zones.clone(),
+        placement: ring.placement,
         lookup_strategy: ring.lookup_strategy,
         heartbeat_timeout: ring.heartbeat_timeout,
     }
@@ -171,15 +165,7 @@ fn start_shadow(
         watcher: context.address().recipient(),
     };
     let key = config.kv.full_key(&ring.key);
-    let shared = RingShared::new(
-        ring.name.clone(),
-        key,
-        (options, ring.placement),
-        health_clock(ring),
-        source,
-        events.clone(),
-        links,
-    );
+    let shared = RingShared::new(ring.name.clone(), key, options, health_clock(ring), source, events.clone(), links);
     spawner.spawn_in(context, format!("shadow-watcher/{}", ring.name), RingWatcher::new(shared.clone()));
     Arc::new(ShadowRing::new(events.env().clone(), shared.snapshot.clone(), config.migration.shadow_lookups))
 }

@@ -113,7 +113,7 @@ impl FromStr for Assignment {
 impl PlanArgs {
     pub(crate) async fn run(self, client: &Client, output: Format) -> anyhow::Result<()> {
         let changes = self.changes()?;
-        let CurrentRing { ring, mut options, placement } = match (&self.file, &self.name) {
+        let CurrentRing { ring, mut options } = match (&self.file, &self.name) {
             (Some(file), _) => {
                 let text = input::text(Some(file), MAX_FILE)?;
                 read(&text).with_context(|| format!("{} does not contain a valid ring", file.display()))?
@@ -126,7 +126,8 @@ impl PlanArgs {
         };
         options.replication_factor = self.factor_now.unwrap_or(options.replication_factor);
         options.zone_awareness = self.zone_awareness_now.unwrap_or(options.zone_awareness);
-        let plan = Plan::of_with(&ring, &options, self.placement.unwrap_or(placement), &changes)?;
+        options.placement = self.placement.unwrap_or(options.placement);
+        let plan = Plan::of(&ring, &options, &changes)?;
         output.print(&plan, || show(&plan))
     }
 
@@ -165,7 +166,6 @@ impl PlanArgs {
 struct CurrentRing {
     ring: Desc,
     options: RingOptions,
-    placement: Placement,
 }
 
 /// A ring in Annulus's API format. Nodes omit `placement` if it is the default.
@@ -204,7 +204,7 @@ fn read(text: &str) -> anyhow::Result<CurrentRing> {
         let state = (0..=5).map(InstanceState::from_number).find(|state| state.to_string() == one.state);
         (one.id, instance(&one.zone, state.unwrap_or_default(), one.tokens))
     });
-    Ok(CurrentRing { ring: ring(instances)?, options: RingOptions::default(), placement: Placement::default() })
+    Ok(CurrentRing { ring: ring(instances)?, options: RingOptions::default() })
 }
 
 /// Converts a ring from Annulus's API format.
@@ -216,8 +216,8 @@ fn from_status(PlacedRing { status, placement }: &PlacedRing) -> anyhow::Result<
     let instances = instances.map(|one| (one.id.clone(), instance(&one.zone, one.state, one.token_list.clone())));
     let replication_factor = status.replication_factor;
     let zone_awareness = status.zone_awareness;
-    let options = RingOptions { replication_factor, zone_awareness, ..RingOptions::default() };
-    Ok(CurrentRing { ring: ring(instances)?, options, placement: *placement })
+    let options = RingOptions { replication_factor, zone_awareness, placement: *placement, ..RingOptions::default() };
+    Ok(CurrentRing { ring: ring(instances)?, options })
 }
 
 fn instance(zone: &str, state: InstanceState, tokens: Option<Vec<u32>>) -> Instance {

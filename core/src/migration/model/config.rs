@@ -10,7 +10,7 @@ use std::time::Duration;
 use self::limits::{KeyCheck, Sizer};
 use self::side::Side;
 use crate::kv::{StoreKind, StoreName, StoreNames};
-use crate::ring::{Placement, RingOptions};
+use crate::ring::RingOptions;
 
 /// Static settings of a multi store.
 #[derive(Clone, Debug)]
@@ -60,8 +60,6 @@ pub struct MultiConfig {
     /// The options of each ring, by key, used to compute ownership changes. Unlisted rings use
     /// [`RingOptions::default`]. Default: empty.
     pub rings: BTreeMap<String, RingOptions>,
-    /// The placement of each ring, by key. Unlisted rings use [`Placement::default`]. Default: empty.
-    pub placements: BTreeMap<String, Placement>,
     /// The shortest heartbeat timeout of all rings. The mirror may lag by a quarter of it. Default: 1 min.
     pub heartbeat_timeout: Duration,
     /// Whether the node only observes the fleet's migration. The multi store then requests no write, and the mirror
@@ -107,7 +105,6 @@ impl Default for MultiConfig {
             in_flight: Duration::from_secs(10),
             restore_timeout: Duration::from_secs(10),
             rings: BTreeMap::new(),
-            placements: BTreeMap::new(),
             heartbeat_timeout: Duration::from_secs(60),
             observer: false,
             teardown: false,

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::placement::Placement;
+
 /// The rules for computing quorums. Both strategies choose the same owners and their quorums overlap, so nodes with
 /// different strategies can share a ring.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::VariantNames)]
@@ -33,6 +35,8 @@ pub struct RingOptions {
     pub zone_awareness: bool,
     /// Zones whose instances are ignored. Default none.
     pub excluded_zones: Vec<String>,
+    /// The rules for choosing a key's replicas. Default [`Placement::Dskit`].
+    pub placement: Placement,
     /// The rules for computing quorums. Default [`LookupStrategy::Annulus`].
     pub lookup_strategy: LookupStrategy,
     /// An instance is unhealthy when its heartbeat is older than this. Default one minute.
@@ -45,6 +49,7 @@ impl Default for RingOptions {
             replication_factor: 3,
             zone_awareness: false,
             excluded_zones: Vec::new(),
+            placement: Placement::Dskit,
             lookup_strategy: LookupStrategy::Annulus,
             heartbeat_timeout: Duration::from_secs(60),
         }

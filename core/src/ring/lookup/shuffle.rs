@@ -211,7 +211,7 @@ impl ShardCache {
         let mut is_new = false;
         let plain = part.plain.get_or_init(|| {
             is_new = true;
-            let topology = Topology::plain(&table.part(members), options, whole.placement());
+            let topology = Topology::plain(&table.part(members), options);
             let memory = Reservation::new(&self.topology_bytes, topology_size(members, table));
             Box::new(ShardTopology { topology, _memory: memory })
         });
@@ -228,7 +228,7 @@ impl ShardCache {
                 let memory = Reservation::within(&self.index_bytes, topology_size(members, table), limit)?;
                 // Building on `plain` shares its tokens.
                 let members = table.part(members);
-                let topology = Topology::build(&members, options, whole.placement(), Some((plain, &members)));
+                let topology = Topology::build(&members, options, Some((plain, &members)));
                 Some(Box::new(ShardTopology { topology, _memory: memory }))
             });
         }

@@ -105,15 +105,6 @@ impl Snapshot {
         self.choose_with(key, op, strategy).map(|chosen| ReplicationSet { snapshot: self.clone().into(), chosen })
     }
 
-    /// Like [`Snapshot::get`], but consumes the `Arc` instead of cloning it.
-    ///
-    /// # Errors
-    /// As [`Snapshot::get`].
-    #[inline]
-    pub fn into_get(self: Arc<Self>, key: u32, op: Operation) -> Result<ReplicationSet, RingError> {
-        SnapshotRef::from(self).into_replicas(key, op)
-    }
-
     /// Like [`Snapshot::get`], but borrows the snapshot, which avoids updating a shared reference count.
     ///
     /// # Errors

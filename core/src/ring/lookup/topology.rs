@@ -67,12 +67,7 @@ struct Zone {
 
 impl Topology {
     /// Builds the indexes, reusing the unchanged parts of `before`.
-    pub(crate) fn build(
-        table: &InstanceTable,
-        options: &RingOptions,
-        placement: Placement,
-        before: Option<(&Self, &InstanceTable)>,
-    ) -> Self {
+    pub(crate) fn build(table: &InstanceTable, options: &RingOptions, before: Option<(&Self, &InstanceTable)>) -> Self {
         let mut touched = None;
         let claims = before.and_then(|(before, others)| {
             let mut claims = before.claims.clone();
@@ -80,7 +75,7 @@ impl Topology {
             touched.is_some().then_some(claims)
         });
         let claims = claims.unwrap_or_else(|| Claims::of(table));
-        let mut topology = Self::without_index(table, options, placement, claims);
+        let mut topology = Self::without_index(table, options, claims);
         if topology.spreads {
             return topology;
         }
@@ -92,18 +87,18 @@ impl Topology {
         topology
     }
 
-    fn without_index(table: &InstanceTable, options: &RingOptions, placement: Placement, claims: Claims) -> Self {
+    fn without_index(table: &InstanceTable, options: &RingOptions, claims: Claims) -> Self {
         let mut zones: Vec<&str> = table.instances().iter().map(|one| &*one.zone).collect();
         zones.sort_unstable();
         zones.dedup();
         let zone_count = zones.len();
         zones.retain(|zone| !zone.is_empty());
         let numbers = table.numbers();
-        let is_cortex = placement == Placement::Cortex;
+        let is_cortex = options.placement == Placement::Cortex;
         let mut topology = Self {
             replication_factor: options.replication_factor.max(1),
             zone_aware: options.zone_awareness,
-            placement,
+            placement: options.placement,
             spreads: is_cortex && options.zone_awareness && zone_count < options.replication_factor,
             gathers_zones: is_cortex || options.lookup_strategy == LookupStrategy::Dskit,
             claims,
@@ -148,8 +143,8 @@ impl Topology {
     }
 
     /// Builds a topology without the lookup index, which takes a fraction of the memory.
-    pub(crate) fn plain(table: &InstanceTable, options: &RingOptions, placement: Placement) -> Self {
-        Self::without_index(table, options, placement, Claims::of(table))
+    pub(crate) fn plain(table: &InstanceTable, options: &RingOptions) -> Self {
+        Self::without_index(table, options, Claims::of(table))
     }
 
     /// Returns the rules that choose replicas.

@@ -7,7 +7,7 @@ use actix::Recipient;
 use annulus_core::kv::{SharedStore, StoreKind, Watch};
 use annulus_core::ring::health::merge_detector::MergeDetector;
 use annulus_core::ring::health::verdict::{HealthMonitor, RingVerdict};
-use annulus_core::ring::{ClockOffset, Desc, HealthClock, LookupStrategy, Placement, RingOptions, Sightings, Snapshot};
+use annulus_core::ring::{ClockOffset, Desc, HealthClock, LookupStrategy, RingOptions, Sightings, Snapshot};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -93,7 +93,7 @@ impl RingShared {
     pub(crate) fn new(
         name: String,
         key: String,
-        (options, placement): (&RingOptions, Placement),
+        options: &RingOptions,
         health_clock: HealthClock,
         source: RingSource,
         events: EventHub,
@@ -103,7 +103,7 @@ impl RingShared {
             links;
         let env = events.env().clone();
         let empty = Desc::default();
-        let snapshot = Snapshot::build_with(&empty, options, placement, env.now().unix);
+        let snapshot = Snapshot::build(&empty, options, env.now().unix);
         let heeds_deaths = source.is_gossip() && options.lookup_strategy == LookupStrategy::Annulus;
         let sightings = match heeds_deaths {
             true => Sightings::with_gossip_deaths(options.heartbeat_timeout),

@@ -76,7 +76,7 @@ async fn plan(call: &Call, ring: &RingHandle, ids: &[String]) -> Result<Plan, Ap
     let ids = ids.to_vec();
     let planned = call.node().env().spawn_blocking(move || {
         let changes: Vec<_> = ids.into_iter().map(|id| PlannedChange::Remove { id }).collect();
-        Plan::of_with(snapshot.desc(), snapshot.options(), snapshot.placement(), &changes)
+        Plan::of(snapshot.desc(), snapshot.options(), &changes)
     });
     let planned = planned.await.map_err(|error| ApiError::internal(error.to_string()))?;
     planned.map_err(|error| ApiError::conflict(error.to_string()))

@@ -110,6 +110,5 @@ fn compare_rings(
         [&readings.first, &readings.last, &readings.secondary].map(|value| ring(value).unwrap_or(empty.clone()));
     let default = RingOptions::default();
     let options = config.rings.get(&**key).unwrap_or(&default);
-    let placement = config.placements.get(&**key).copied().unwrap_or_default();
-    RingParity::compare_with([&first, &last], &secondary, options, placement, grace, now, differing_since)
+    RingParity::compare([&first, &last], &secondary, options, grace, now, differing_since)
 }

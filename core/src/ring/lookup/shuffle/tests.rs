@@ -161,7 +161,7 @@ fn shards_are_cached_and_the_full_shard_is_shared_across_tenants() {
     let desc = ring(&mut SmallRng::seed_from_u64(8), 12);
     let options = RingOptions::default();
     let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
-    let topology = Topology::build(&table, &options, Placement::Dskit, None);
+    let topology = Topology::build(&table, &options, None);
     for shards in [ShardCache::new(1), without_resident_shards()] {
         let get = |tenant, size, lookback| shards.get(Request { tenant, size, lookback }, false, &table, &topology);
         let same = |one: CachedShard, other: CachedShard| std::ptr::eq(shards.members(&one), shards.members(&other));
@@ -187,7 +187,7 @@ fn both_cache_levels_return_each_tenants_own_shard() {
     let desc = ring(&mut SmallRng::seed_from_u64(9), 30);
     let options = RingOptions::default();
     let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
-    let topology = Topology::build(&table, &options, Placement::Dskit, None);
+    let topology = Topology::build(&table, &options, None);
     let ring = RingView { zones: &Zones::of(&table, &topology, false), table: &table, topology: &topology };
     let shards = ShardCache::new(2);
     // More tenants than slots, with names of every length up to 45 bytes.
@@ -212,7 +212,7 @@ fn expired_lookback_shards_do_not_accumulate() {
         desc.instances.get_mut(format!("n{number:03}").as_str()).unwrap().registered_timestamp = NOW + number;
     }
     let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
-    let topology = Topology::build(&table, &options, Placement::Dskit, None);
+    let topology = Topology::build(&table, &options, None);
     let ring = RingView { zones: &Zones::of(&table, &topology, false), table: &table, topology: &topology };
     let shards = ShardCache::new(3);
     let get = |lookback| shards.get(Request { tenant: "a", size: 6, lookback }, false, &table, &topology);
@@ -234,7 +234,7 @@ fn a_busy_shard_is_indexed_if_memory_allows() {
     let desc = ring(&mut SmallRng::seed_from_u64(8), 12);
     let options = RingOptions::default();
     let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
-    let topology = Topology::build(&table, &options, Placement::Dskit, None);
+    let topology = Topology::build(&table, &options, None);
     let shards = ShardCache::new(1);
     let is_indexed_after = |tenant, lookups| {
         let shard = shards.get(Request::new(tenant, 3), false, &table, &topology);
@@ -273,11 +273,11 @@ fn indexed_shards_agree_with_the_plain_walk() {
             zone_awareness: rng.random(),
             replication_factor: rng.random_range(1..=5),
             lookup_strategy: if rng.random() { LookupStrategy::Dskit } else { LookupStrategy::Annulus },
+            placement: if round % 4 == 0 { Placement::Cortex } else { Placement::Dskit },
             ..RingOptions::default()
         };
-        let placement = if round % 4 == 0 { Placement::Cortex } else { Placement::Dskit };
         let size = rng.random_range(1..10);
-        let build = || Arc::new(Snapshot::build_with(&desc, &options, placement, at(NOW)));
+        let build = || Arc::new(Snapshot::build(&desc, &options, at(NOW)));
         let busy = build().shuffle_shard("tenant", size);
         (0..100).for_each(|key| drop(busy.get(key, Operation::Read)));
         let tokens: Vec<u32> = busy.instances().flat_map(|one| one.tokens.iter().copied()).collect();
@@ -311,7 +311,7 @@ fn unused_shards_are_evicted_when_topologies_exceed_the_memory_limit() {
     let desc = ring(&mut SmallRng::seed_from_u64(8), 12);
     let options = RingOptions::default();
     let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
-    let topology = Topology::build(&table, &options, Placement::Dskit, None);
+    let topology = Topology::build(&table, &options, None);
     let shards = without_resident_shards();
     let shard = |tenant| shards.get(Request { tenant, size: 3, lookback: None }, false, &table, &topology);
     let tokens = shards.topology(shards.members(&shard("a")), &table, &options, &topology).tokens();

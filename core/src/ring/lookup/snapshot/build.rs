@@ -19,7 +19,7 @@ use crate::shared_map::Change;
 
 impl Layout {
     /// Builds the indexes, reusing the unchanged parts of `before`.
-    fn build(ring: &Desc, options: &RingOptions, placement: Placement, before: Option<&Self>) -> Self {
+    fn build(ring: &Desc, options: &RingOptions, before: Option<&Self>) -> Self {
         let table = match before {
             Some(before) => InstanceTable::of(ring, options, &before.table),
             None => InstanceTable::of(ring, options, &InstanceTable::default()),
@@ -28,8 +28,7 @@ impl Layout {
             true => ring.digest(),
             false => visible_instances(ring, options).fold(0, |sum: u128, (id, one)| sum.wrapping_add(one.digest(id))),
         };
-        let topology =
-            Topology::build(&table, options, placement, before.map(|before| (&before.topology, &before.table)));
+        let topology = Topology::build(&table, options, before.map(|before| (&before.topology, &before.table)));
         let replicas = topology.settled(0).len();
         let spare = replicas.checked_sub(quorum(replicas, options));
         Self {
@@ -49,14 +48,8 @@ impl Snapshot {
     /// Builds a snapshot from scratch. Heartbeats are evaluated at `health_at`, a time since the Unix epoch.
     #[must_use]
     pub fn build(ring: &Desc, options: &RingOptions, health_at: Duration) -> Self {
-        Self::build_with(ring, options, Placement::default(), health_at)
-    }
-
-    /// Like [`Snapshot::build`], with `placement` choosing the replicas. Snapshots derived from this one keep it.
-    #[must_use]
-    pub fn build_with(ring: &Desc, options: &RingOptions, placement: Placement, health_at: Duration) -> Self {
         let times = Times { health: health_at, clock: health_at };
-        Self::evaluate(Arc::new(Layout::build(ring, options, placement, None)), ring, times, &NO_SIGHTINGS)
+        Self::evaluate(Arc::new(Layout::build(ring, options, None)), ring, times, &NO_SIGHTINGS)
     }
 
     /// Returns the rules that choose a key's replicas.
@@ -86,7 +79,7 @@ impl Snapshot {
                 (None, None) => {}
                 (Some(old), Some(new)) if old.same_known_content(new) => beats.push((&**id, new.timestamp)),
                 _ => {
-                    let layout = Layout::build(ring, options, self.placement(), Some(&self.layout));
+                    let layout = Layout::build(ring, options, Some(&self.layout));
                     return Self::evaluate(Arc::new(layout), ring, times, sightings);
                 }
             }

@@ -69,7 +69,7 @@ fn shares_equal_those_of_real_lookups_on_random_rings() {
         let (mut desc, options) = random_ring(&mut SmallRng::seed_from_u64(seed));
         assign_addresses(&mut desc, [usize::MAX, usize::MAX, 2, 5][seed as usize % 4]);
         let placement = if seed < 2000 { Placement::Dskit } else { Placement::Cortex };
-        let snapshot = Snapshot::build_with(&desc, &options, placement, at(1000));
+        let snapshot = Snapshot::build(&desc, &RingOptions { placement, ..options }, at(1000));
         let unwritable = failing_share(&snapshot, Operation::Write);
         let unreadable = failing_share(&snapshot, Operation::Read);
         let mut at_risk = 0.0_f64;

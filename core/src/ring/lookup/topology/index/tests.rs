@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::ring::lookup::instance_table::InstanceTable;
 use crate::ring::lookup::topology::Topology;
-use crate::ring::{Desc, Instance, Placement, RingOptions};
+use crate::ring::{Desc, Instance, RingOptions};
 
 fn options(replication_factor: usize, zone_awareness: bool) -> RingOptions {
     RingOptions { replication_factor, zone_awareness, ..RingOptions::default() }
@@ -27,7 +27,7 @@ fn table_of(tokens: &[Vec<u32>], before: &InstanceTable) -> InstanceTable {
 }
 
 fn ring_of(tokens: &[Vec<u32>], options: &RingOptions) -> Topology {
-    Topology::build(&table_of(tokens, &InstanceTable::default()), options, Placement::Dskit, None)
+    Topology::build(&table_of(tokens, &InstanceTable::default()), options, None)
 }
 
 fn random(rng: &mut SmallRng, count: usize, below: u32) -> Vec<u32> {
@@ -128,14 +128,14 @@ fn incrementally_built_index_matches_a_token_walk() {
         let options = options(factor, aware);
         let mut tokens: Vec<Vec<u32>> = (0..64).map(|_| random(&mut rng, 32, 1 << 31)).collect();
         let mut table = table_of(&tokens, &InstanceTable::default());
-        let mut ring = Topology::build(&table, &options, Placement::Dskit, None);
+        let mut ring = Topology::build(&table, &options, None);
         for step in 0..10 {
             match step % 2 {
                 0 => tokens.push(random(&mut rng, 32, 1 << 31)),
                 _ => tokens[step].clear(),
             }
             let now = table_of(&tokens, &table);
-            let next = Topology::build(&now, &options, Placement::Dskit, Some((&ring, &table)));
+            let next = Topology::build(&now, &options, Some((&ring, &table)));
             known(&next, &edges(&next));
             ring = next;
             table = now;
