@@ -300,6 +300,23 @@ impl<S: fmt::Debug, K> fmt::Debug for Routed<S, K> {
     }
 }
 
+/// The response future of a routed service whose inner service has the response body `R` and the error `E`.
+type Responding<R, E> = BoxFuture<'static, Result<Response<Either<R, ForwardedBody>>, E>>;
+
+/// Calls the inner service, and holds `guard` until the service has responded.
+fn serve_locally<S, B, R>(inner: &mut S, request: Request<B>, guard: impl Send + 'static) -> Responding<R, S::Error>
+where
+    S: Service<Request<B>, Response = Response<R>>,
+    S::Future: Send + 'static,
+{
+    let response = inner.call(request);
+    Box::pin(async move {
+        let response = response.await;
+        drop(guard);
+        Ok(response?.map(Either::Left))
+    })
+}
+
 impl<S, K, B, R> Service<Request<B>> for Routed<S, K>
 where
     S: Service<Request<B>, Response = Response<R>>,
@@ -310,7 +327,7 @@ where
 {
     type Response = Response<Either<R, ForwardedBody>>;
     type Error = S::Error;
-    type Future = BoxFuture<'static, Result<Self::Response, S::Error>>;
+    type Future = Responding<R, S::Error>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
@@ -319,10 +336,7 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let (head, body) = request.into_parts();
         match self.router.destination((self.key)(&head), &head) {
-            None => {
-                let answer = self.inner.call(Request::from_parts(head, body));
-                Box::pin(async move { Ok(answer.await?.map(Either::Left)) })
-            }
+            None => serve_locally(&mut self.inner, Request::from_parts(head, body), ()),
             Some(destination) => {
                 let router = self.router.clone();
                 let body = erase(body);

@@ -7,7 +7,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http::{Request, Response};
 use http_body_util::Either;
@@ -18,10 +17,10 @@ use tower_service::Service;
 
 use super::client::SendErrorKind;
 use super::forward::{Attempt, Forwarded, ForwardedBody, Forwarder, conclude, erase, hops};
-use super::grpc_timeout;
 use super::refusal::{Refusal, is_grpc};
 #[cfg(feature = "routing-tls")]
 use super::{ClientTls, TlsError};
+use super::{Responding, grpc_timeout, serve_locally};
 use crate::actors::ring::watcher::route_counts::RouteOutcome;
 use crate::connector::BoxError;
 use crate::sharding::{Location, Peer, ShardError, ShardGuard, ShardRouter};
@@ -275,7 +274,7 @@ where
 {
     type Response = Response<Either<R, ForwardedBody>>;
     type Error = S::Error;
-    type Future = BoxFuture<'static, Result<Self::Response, S::Error>>;
+    type Future = Responding<R, S::Error>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
@@ -307,9 +306,6 @@ where
     }
 }
 
-/// The response future of a [`ShardRouted`] whose inner service has the response body `R` and the error `E`.
-type Responding<R, E> = BoxFuture<'static, Result<Response<Either<R, ForwardedBody>>, E>>;
-
 /// Calls the inner service. Holds `guard`, which keeps the shard running, until the service has responded.
 fn serve<S, B, R>(inner: &mut S, guard: Option<ShardGuard>, mut head: Parts, body: B) -> Responding<R, S::Error>
 where
@@ -319,10 +315,5 @@ where
     if let Some(guard) = &guard {
         head.extensions.insert(guard.clone());
     }
-    let response = inner.call(Request::from_parts(head, body));
-    Box::pin(async move {
-        let response = response.await;
-        drop(guard);
-        Ok(response?.map(Either::Left))
-    })
+    serve_locally(inner, Request::from_parts(head, body), guard)
 }
