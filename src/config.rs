@@ -84,7 +84,7 @@ mod yaml_writer;
 pub(crate) use self::load::layer::edit_distance;
 
 pub use builder::ConfigBuilder;
-pub use error::{ConfigError, ConfigProblem, Origin};
+pub use error::{ConfigError, ConfigProblem, FileError, Origin};
 pub use load::{Loaded, Loader, Row, nested};
 pub use profile::Profile;
 pub use report::ConfigReport;

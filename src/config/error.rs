@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use annulus_core::text::Size;
 use serde::Serialize;
 
 /// The source of a configuration value.
@@ -50,14 +51,12 @@ impl fmt::Display for ConfigProblem {
     }
 }
 
-/// An error from loading or validating a configuration. A failed load has no side effects.
-///
-/// Messages never contain the value of a secret.
+/// The reason why a static or runtime configuration file cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum ConfigError {
-    /// The file does not exist.
-    #[error("{}: there is no such file; check the path given with --config", file.display())]
+pub enum FileError {
+    /// The file does not exist. On Kubernetes, the ConfigMap may not be mounted or may lack this key.
+    #[error("{}: there is no such file", file.display())]
     NotFound {
         /// The path as it was given.
         file: PathBuf,
@@ -76,14 +75,34 @@ pub enum ConfigError {
         /// The cause, usually the operating system's error message.
         reason: String,
     },
-    /// The file exceeds the size limit.
-    #[error("{}: larger than {limit} bytes, which is the limit for a configuration file", file.display())]
+    /// The file exceeds the size limit, or its content does after decompression or the expansion of variables.
+    #[error("{}: its content is larger than the limit of {}", file.display(), Size(*limit))]
     TooLarge {
         /// The path as it was given.
         file: PathBuf,
         /// The limit in bytes.
         limit: u64,
     },
+}
+
+impl FileError {
+    pub(super) fn with_advice_if_missing(&self, advice: &str) -> String {
+        match self {
+            Self::NotFound { .. } => format!("{self}; {advice}"),
+            _ => self.to_string(),
+        }
+    }
+}
+
+/// An error from loading or validating a configuration. A failed load has no side effects.
+///
+/// Messages never contain the value of a secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConfigError {
+    /// The file cannot be read.
+    #[error("{}", .0.with_advice_if_missing("check the path given with --config"))]
+    File(FileError),
     /// The file name has no supported extension.
     #[error("{}: unknown format; the file name must end in .yaml, .yml, .toml or .json", file.display())]
     Format {

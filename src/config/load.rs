@@ -17,8 +17,8 @@ use serde::{Deserialize as _, Deserializer, Serialize};
 use self::erased::Protections;
 use self::expand_env::Variables;
 use self::layer::{ConfigLayer, CustomStores};
-use super::error::{ConfigError, ConfigProblem, Origin};
-use super::text::{self, FileError};
+use super::error::{ConfigError, ConfigProblem, FileError, Origin};
+use super::text;
 use super::validate::{self, duplicates};
 use super::yaml_writer::{self, Line};
 use super::{Config, StoreName, masking, schema};
@@ -342,13 +342,7 @@ fn invalid(key: &str, reason: String) -> ConfigError {
 
 /// Reads a configuration file.
 pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, ConfigError> {
-    let file = path.to_owned();
-    text::read(path, text::MAX_FILE_BYTES).map_err(|error| match error {
-        FileError::NotFound => ConfigError::NotFound { file },
-        FileError::Permission => ConfigError::Permission { file },
-        FileError::TooLarge => ConfigError::TooLarge { file, limit: text::MAX_FILE_BYTES },
-        FileError::Other(reason) => ConfigError::Unreadable { file, reason },
-    })
+    text::read(path, text::MAX_FILE_BYTES).map_err(ConfigError::File)
 }
 
 fn format_of(path: &Path) -> Result<FileFormat, ConfigError> {
@@ -374,7 +368,7 @@ pub(super) fn parse_text(
     let Some(variables) = expand else { return text::parse(&text, format, warnings).map_err(syntax) };
     let expanded = variables.expand(&text).map_err(syntax)?;
     if expanded.len() as u64 > text::MAX_FILE_BYTES {
-        return Err(ConfigError::TooLarge { file: file.to_owned(), limit: text::MAX_FILE_BYTES });
+        return Err(ConfigError::File(FileError::TooLarge { file: file.to_owned(), limit: text::MAX_FILE_BYTES }));
     }
     let parses = |text: &str| text::parse(text, format, &mut Vec::new()).is_ok();
     text::parse(&expanded, format, warnings)

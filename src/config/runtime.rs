@@ -25,6 +25,7 @@ use annulus_core::kv::StoreNames;
 use serde::{Deserialize, Serialize};
 
 use super::StoreKind;
+use super::error::FileError;
 
 mod cache;
 mod document;
@@ -112,32 +113,9 @@ impl RuntimeConfig {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RuntimeError {
-    /// The file does not exist. On Kubernetes, the ConfigMap may not be mounted or may lack this key.
-    #[error("{}: there is no such file; the last good runtime config stays in force", file.display())]
-    NotFound {
-        /// The path of the file.
-        file: PathBuf,
-    },
-    /// The process lacks permission to read the file.
-    #[error("{}: permission denied; make the file readable by the user that runs this process", file.display())]
-    Permission {
-        /// The path of the file.
-        file: PathBuf,
-    },
-    /// Reading failed, or the path is not a regular file.
-    #[error("{}: cannot be read: {reason}", file.display())]
-    Unreadable {
-        /// The path of the file.
-        file: PathBuf,
-        /// The cause, usually the operating system's error message.
-        reason: String,
-    },
-    /// The file, or its content after decompression, is larger than [`MAX_RUNTIME_FILE_BYTES`].
-    #[error("{}: larger than {} MiB, the limit for a runtime file after decompression", file.display(), MAX_RUNTIME_FILE_BYTES >> 20)]
-    TooLarge {
-        /// The path of the file.
-        file: PathBuf,
-    },
+    /// The file cannot be read.
+    #[error("{}", .0.with_advice_if_missing("the last good runtime config stays in force"))]
+    File(FileError),
     /// The file cannot be parsed (it may be partly written), is not a map, or has `multi_kv_config` twice.
     #[error("{}: {reason}", file.display())]
     Syntax {

@@ -16,7 +16,7 @@ use std::path::Path;
 use ::config::{FileFormat, Format, Map, Value, ValueKind};
 use annulus_core::text::TextError;
 
-use super::error::ConfigProblem;
+use super::error::{ConfigProblem, FileError};
 
 /// Maximum size of a static configuration file: 1 MiB.
 pub const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -33,22 +33,14 @@ const MAX_WARNINGS: usize = 16;
 /// The top level of a file.
 pub(super) type TopLevel = Map<String, Value>;
 
-/// Why a file could not be read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum FileError {
-    NotFound,
-    Permission,
-    TooLarge,
-    Other(String),
-}
-
 /// Reads a regular file of at most `limit` bytes, following symbolic links.
 pub(super) fn read(path: &Path, limit: u64) -> Result<Vec<u8>, FileError> {
+    let file = path.to_owned();
     crate::text_file::read_bytes(path, limit).map_err(|error| match error {
-        TextError::Io(error) if error.kind() == ErrorKind::NotFound => FileError::NotFound,
-        TextError::Io(error) if error.kind() == ErrorKind::PermissionDenied => FileError::Permission,
-        TextError::TooLarge(_) => FileError::TooLarge,
-        other => FileError::Other(other.to_string()),
+        TextError::Io(error) if error.kind() == ErrorKind::NotFound => FileError::NotFound { file },
+        TextError::Io(error) if error.kind() == ErrorKind::PermissionDenied => FileError::Permission { file },
+        TextError::TooLarge(_) => FileError::TooLarge { file, limit },
+        other => FileError::Unreadable { file, reason: other.to_string() },
     })
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use annulus::config::dskit::{Converter, Program};
 use annulus::config::{
-    ByteSize, Config, ConfigError, Loaded, Loader, MultiKvConfig, Origin, Profile, RingConfig, RuntimeConfig,
-    RuntimeError, StoreKind, reference,
+    ByteSize, Config, ConfigError, FileError, Loaded, Loader, MultiKvConfig, Origin, Profile, RingConfig,
+    RuntimeConfig, RuntimeError, StoreKind, reference,
 };
 use proptest::prelude::*;
 use tempfile::TempDir;
@@ -554,14 +554,14 @@ fn profile_supplies_defaults_for_unset_keys() {
 fn each_file_load_failure_has_a_distinct_error() {
     let dir = TempDir::new().unwrap();
     let load = |path: &Path| Config::loader().file(path).load().unwrap_err();
-    assert!(matches!(load(&dir.path().join("none.yaml")), ConfigError::NotFound { .. }));
+    assert!(matches!(load(&dir.path().join("none.yaml")), ConfigError::File(FileError::NotFound { .. })));
     let sub = dir.path().join("dir.yaml");
     fs::create_dir(&sub).unwrap();
-    assert!(matches!(load(&sub), ConfigError::Unreadable { .. }));
+    assert!(matches!(load(&sub), ConfigError::File(FileError::Unreadable { .. })));
     let (_d, ini) = written("a.ini", "x=1");
     assert!(matches!(load(&ini), ConfigError::Format { .. }));
     let (_d, large) = written("a.yaml", &"# x\n".repeat(300_000));
-    assert!(matches!(load(&large), ConfigError::TooLarge { .. }));
+    assert!(matches!(load(&large), ConfigError::File(FileError::TooLarge { .. })));
     let (_d, two) = written("a.yaml", "node: {id: a}\n---\nnode: {id: b}\n");
     assert!(load(&two).to_string().contains("documents"));
     for (name, text) in [("a.yaml", "node: {id: a"), ("a.toml", "node = "), ("a.json", "{\"node\":")] {

@@ -8,8 +8,8 @@ use annulus::Node;
 use annulus::config::dskit::{Converter, Program};
 use annulus::config::runtime::MAX_RUNTIME_FILE_BYTES;
 use annulus::config::{
-    Config, ConfigError, ConfigProblem, ConfigReport, MultiKvConfig, Poll, RuntimeConfig, RuntimeError, RuntimeLoader,
-    StoreKind,
+    Config, ConfigError, ConfigProblem, ConfigReport, FileError, MultiKvConfig, Poll, RuntimeConfig, RuntimeError,
+    RuntimeLoader, StoreKind,
 };
 use annulus::http::Server;
 use annulus_testkit::certificates::{Authority, MemberFiles, days_ago, in_days};
@@ -380,6 +380,6 @@ mod slow {
         }
         let members = usize::try_from(MAX_RUNTIME_FILE_BYTES >> 20).unwrap() + 1;
         let bomb = gzip(&vec![b' '; 1 << 20]).repeat(members);
-        assert!(matches!(parse(&bomb), Err(RuntimeError::TooLarge { .. })));
+        assert!(matches!(parse(&bomb), Err(RuntimeError::File(FileError::TooLarge { .. }))));
     }
 }

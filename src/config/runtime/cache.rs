@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 use super::loader::hex;
 use super::{RuntimeConfig, RuntimeError};
 use crate::config::state_file;
-use crate::config::text::{self, FileError};
+use crate::config::{FileError, text};
 
 /// Name of the cache file in `node.data_dir`.
 pub const CACHE_FILE: &str = "runtime-config.last-good.yaml";
@@ -145,13 +145,13 @@ fn load(file: &Path) -> Result<Option<Vec<u8>>, CacheError> {
     let damaged = || CacheError::Damaged { file: file.to_owned() };
     let bytes = match text::read(file, text::MAX_FILE_BYTES) {
         Ok(bytes) => bytes,
-        Err(FileError::NotFound) if state_file::was_set_aside(file) => {
+        Err(FileError::NotFound { .. }) if state_file::was_set_aside(file) => {
             return Err(CacheError::Outdated { file: state_file::aside(file) });
         }
-        Err(FileError::NotFound) => return Ok(None),
-        Err(FileError::Permission) => return Err(io(io::ErrorKind::PermissionDenied.into())),
-        Err(FileError::TooLarge) => return Err(damaged()),
-        Err(FileError::Other(reason)) => return Err(io(io::Error::other(reason))),
+        Err(FileError::NotFound { .. }) => return Ok(None),
+        Err(FileError::Permission { .. }) => return Err(io(io::ErrorKind::PermissionDenied.into())),
+        Err(FileError::TooLarge { .. }) => return Err(damaged()),
+        Err(FileError::Unreadable { reason, .. }) => return Err(io(io::Error::other(reason))),
     };
     Ok(Some(verified(&bytes).ok_or_else(damaged)?.to_vec()))
 }

@@ -12,6 +12,7 @@ use strum::VariantNames as _;
 
 use super::extract::{self, Extracted, Scalar, YamlNode};
 use super::{MAX_RUNTIME_FILE_BYTES, MultiKvConfig, RuntimeConfig, RuntimeError};
+use crate::config::FileError;
 use crate::config::StoreKind;
 use crate::config::text;
 use crate::config::text::yaml::{MERGE, boolean_word};
@@ -109,7 +110,7 @@ pub(super) fn decode<'a>(bytes: &'a [u8], file: &Path) -> Result<Cow<'a, str>, R
         return text::decode(bytes).map_err(syntax);
     }
     let bytes = read_bytes(MultiGzDecoder::new(bytes), MAX_RUNTIME_FILE_BYTES).map_err(|error| match error {
-        TextError::TooLarge(_) => RuntimeError::TooLarge { file: file.to_owned() },
+        TextError::TooLarge(limit) => RuntimeError::File(FileError::TooLarge { file: file.to_owned(), limit }),
         error => syntax(format!("the gzip data is damaged or incomplete: {error}")),
     })?;
     Ok(Cow::Owned(text::decode(&bytes).map_err(syntax)?.into_owned()))

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 use super::document::{self, Document};
 use super::misnamed;
 use super::{MAX_RUNTIME_FILE_BYTES, RuntimeConfig, RuntimeError};
-use crate::config::text::{self, FileError};
+use crate::config::text;
 use crate::config::{KvConfig, StoreKind};
 
 /// The result of [`RuntimeLoader::poll`].
@@ -180,13 +180,7 @@ impl RuntimeLoader {
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, RuntimeError> {
-    let file = file.to_owned();
-    text::read(&file, MAX_RUNTIME_FILE_BYTES).map_err(|error| match error {
-        FileError::NotFound => RuntimeError::NotFound { file },
-        FileError::Permission => RuntimeError::Permission { file },
-        FileError::TooLarge => RuntimeError::TooLarge { file },
-        FileError::Other(reason) => RuntimeError::Unreadable { file, reason },
-    })
+    text::read(file, MAX_RUNTIME_FILE_BYTES).map_err(RuntimeError::File)
 }
 
 /// Encodes bytes as hexadecimal.

@@ -145,12 +145,15 @@ fn a_missing_file_a_forbidden_one_and_a_huge_one_are_told_apart() {
     assert!(matches!(files.loader.poll(), Poll::Changed(_)));
     let path = files.path(0);
     fs::remove_file(&path).unwrap();
-    assert_eq!(files.error(), RuntimeError::NotFound { file: path.clone() });
+    assert_eq!(files.error(), RuntimeError::File(FileError::NotFound { file: path.clone() }));
     fs::create_dir(&path).unwrap();
-    assert!(matches!(files.error(), RuntimeError::Unreadable { .. }));
+    assert!(matches!(files.error(), RuntimeError::File(FileError::Unreadable { .. })));
     fs::remove_dir(&path).unwrap();
     fs::File::create(&path).unwrap().set_len(MAX_RUNTIME_FILE_BYTES + 1).unwrap();
-    assert_eq!(files.error(), RuntimeError::TooLarge { file: path.clone() });
+    assert_eq!(
+        files.error(),
+        RuntimeError::File(FileError::TooLarge { file: path.clone(), limit: MAX_RUNTIME_FILE_BYTES })
+    );
     assert_eq!(files.loader.last_good(), Some(&config(None, Some("consul"))));
 }
 
@@ -163,7 +166,7 @@ fn unreadable_file_is_a_permission_error() {
     fs::set_permissions(&path, fs::Permissions::from_mode(0o000)).unwrap();
     // Skip the check if the file is still readable, as it is for root.
     if fs::read(&path).is_err() {
-        assert_eq!(files.error(), RuntimeError::Permission { file: path });
+        assert_eq!(files.error(), RuntimeError::File(FileError::Permission { file: path }));
     }
 }
 
@@ -235,5 +238,5 @@ fn the_swap_of_a_config_map_is_seen() {
     fs::remove_dir_all(at("..1")).unwrap();
     assert_eq!(loader.poll(), Poll::Changed(config(None, Some("memberlist"))));
     fs::remove_file(at("..data")).unwrap();
-    assert!(matches!(loader.poll(), Poll::Failed(RuntimeError::NotFound { .. })));
+    assert!(matches!(loader.poll(), Poll::Failed(RuntimeError::File(FileError::NotFound { .. }))));
 }
