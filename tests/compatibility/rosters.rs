@@ -1,6 +1,6 @@
-//! Checks that a disk keeps its place in the roster, and remembers that it was passed on.
+//! Checks that a disk keeps its place in the roster, and remembers its founders and that it was passed on.
 //!
-//! Each folder in `tests/releases/COMMIT/rosters` holds the disks of one fleet, by the number of their node.
+//! `tests/releases/COMMIT/founders` and each folder in `rosters` hold the disks of one fleet, by their node's number.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -83,5 +83,33 @@ fn released_disks_that_were_passed_on_revive_nothing() {
         }
         assert_eq!(fleet.keys(2), ["map/a"]);
         assert_eq!(fleet.problem("disk_outdated"), None);
+    }
+}
+
+/// Records a node whose peers were killed just before the first write, so that they could not found a roster.
+fn record_founders(fixture: &Path) {
+    let mut fleet = Fleet::for_recording(3);
+    fleet.kill(&[1, 2]);
+    fleet.insert("a", "kept");
+    fleet.cluster.advance(MINUTE);
+    fleet.kill(&[0]);
+    save(&fleet, 1, fixture);
+}
+
+#[test]
+fn released_disks_without_a_roster_wait_for_their_founders() {
+    if let Some(fixture) = recording("founders") {
+        record_founders(&fixture);
+    }
+    for fixture in released("founders") {
+        let mut fleet = Fleet::after(&fixture, 3);
+        fleet.start_with(0, &disk(&fixture, 0));
+        fleet.cluster.advance(2 * MINUTE);
+        let problem = fleet.problem("export_blocked").expect("one of three founders is no majority");
+        assert!(problem.contains("node-1") && problem.contains("node-2"), "{problem}");
+
+        fleet.start(&[1, 2]);
+        assert_eq!(fleet.problem("export_blocked"), None);
+        assert!(fleet.request(Method::GET, "/api/v1/export", "").contains("map/a"));
     }
 }
