@@ -173,8 +173,7 @@ fn transfers_of_a_release_push_and_pull_doubts() {
         let request = Envelope::<Request>::decode(hex::decode(&exchange.request).unwrap().into()).unwrap();
         member.respond(now, &request, &mut Vec::new()).header.doubts
     };
-    for doubts in released("doubts") {
-        let file = doubts.with_file_name("transfers.json");
+    for file in released("transfers.json") {
         let exchanges: Vec<Exchange> = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
         let mut informed = Member::new(now, 1);
         for exchange in &exchanges {
