@@ -1,4 +1,4 @@
-//! Balances a table beside a real process of release 0.1.4 or later.
+//! Balances a table beside a real process of the last release.
 //!
 //! `ANNULUS_BALANCER_BEFORE` is that release's example `sharded_actors`, with `balance_by_load` added.
 

@@ -21,8 +21,6 @@ pub(crate) struct Agents {
     pub(crate) list: Vec<Agent>,
     /// The executable for new agents.
     pub(crate) program: PathBuf,
-    /// The shell prefix for restarted agents, as in [`Agents::spawn`].
-    pub(crate) shell: &'static str,
     /// Additional configuration.
     pub(crate) more: String,
     /// Whether each agent has a data directory, so that its tokens and state survive a restart.
@@ -43,7 +41,6 @@ impl Agents {
             client,
             list: Vec::new(),
             program,
-            shell: "",
             more: String::new(),
             have_disks: false,
             durable: false,
@@ -70,11 +67,11 @@ impl Agents {
             tokens = format!("{disk}/tokens");
             std::fs::create_dir_all(&disk).unwrap();
         }
-        // Releases before 0.1.3 reject this setting, whatever its value.
-        let durable = if self.durable { ", durable: true" } else { "" };
+        let durable = self.durable;
         let config = format!(
             "node: {{ id: {id}, address: '{id}.test:9095', data_dir: '{disk}' }}\n\
-             memberlist: {{ bind_addr: [127.0.0.1], bind_port: 0, join_members: [{}], rejoin_interval: 2s{durable} }}\n\
+             memberlist: {{ bind_addr: [127.0.0.1], bind_port: 0, join_members: [{}], rejoin_interval: 2s, \
+             durable: {durable} }}\n\
              rings: [{{ name: {RING}, num_tokens: 32, heartbeat_period: {seconds}s, heartbeat_timeout: {}s, \
              min_ready_duration: 0s, auto_forget_unhealthy_periods: 2, tokens_file_path: '{tokens}' }}]\n\
              http: {{ listen: '127.0.0.1:0' }}\n{}",
@@ -120,7 +117,7 @@ impl Agents {
         assert!(left, "{} does not leave: {}", first.id, first.log());
         self.earlier_logs.push(first.log());
         let id = first.id.clone();
-        self.spawn(&id, self.shell);
+        self.spawn(&id, "");
         self.listening().await;
     }
 

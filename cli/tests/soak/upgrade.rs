@@ -3,7 +3,6 @@
 //! into the same build.
 
 mod durable;
-mod large_store;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -47,10 +46,6 @@ async fn there_and_back(mut agents: Agents, store: &str, is_well: impl AsyncFn(&
     let writer = Writer::start(&agents, count - 1);
     for version in [&ours, &before] {
         agents.program.clone_from(version);
-        // While upgrading from 0.1.0-alpha.1, send Annulus-only value types to all members, because that version does
-        // not advertise support for them. Do not pass the setting to alpha.1 itself, which lacks it.
-        let is_beside_alpha = *version != before && std::env::var_os("ANNULUS_BEFORE_IS_ALPHA").is_some();
-        agents.shell = if is_beside_alpha { "export ANNULUS__MEMBERLIST__OWN_TYPES_TO_ALL=true;" } else { "" };
         for _ in 0..count {
             // The first agent restarts and moves to the end of the list. Write through the agent that restarts last.
             writer.write_to(&agents.list[count - 1]);

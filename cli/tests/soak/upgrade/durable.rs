@@ -1,4 +1,4 @@
-//! Upgrades a fleet that keeps its values on disk. The previous version must be 0.1.3 or later.
+//! Upgrades a fleet that keeps its values on disk.
 
 use std::path::PathBuf;
 
@@ -14,14 +14,14 @@ async fn assert_disks_were_accepted(agents: &Agents) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a build of an earlier release; run scripts/soak upgrade"]
+#[ignore = "needs a build of the last release; run scripts/soak upgrade"]
 async fn a_rolling_upgrade_and_downgrade_keep_the_disks() {
     let agents = start(|agents| agents.durable = true).await;
     there_and_back(agents, "gossip with disks", assert_disks_were_accepted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a build of an earlier release; run scripts/soak upgrade"]
+#[ignore = "needs a build of the last release; run scripts/soak upgrade"]
 async fn each_version_starts_from_the_disks_of_the_other() {
     let mut agents = start(|agents| agents.durable = true).await;
     let ids = agents.ids();

@@ -1,38 +1,22 @@
-//! Upgrades five processes with leased shards from release 0.1.1 and rolls them back, under load.
+//! Upgrades five processes with leased shards from the last release and rolls them back, under load.
 //! `scripts/soak upgrade` builds that release's service and passes it in `ANNULUS_COUNTER_BEFORE`.
 
-use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::time::Duration;
 
-use annulus::config::{Config, RingConfig};
-use annulus::sharding::{MessageErrorKind, ShardMessage, Sharding};
-use annulus::{Node, key_hash};
 use annulus_testkit::servers::consul::Consul;
 use annulus_testkit::servers::etcd::Etcd;
 use annulus_testkit::servers::postgres::Postgres;
-use reqwest::{Method, StatusCode};
-use serde::{Deserialize, Serialize};
+use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::{DEADLINE, Fleet, MAX_NODES, PROGRAM, assert_rising_epochs, replies};
+use super::{DEADLINE, Fleet, MAX_NODES, PROGRAM, assert_rising_epochs};
 
 /// Longer than the lease (10 s) and the handoff timeout (30 s) together.
 const MIXED_FOR: Duration = Duration::from_secs(45);
 /// The number of nodes that have changed their release when a rollout pauses.
 const HALF: usize = MAX_NODES / 2;
 const MOVE_LEASES: &str = "shards/leases?to=etcd";
-
-#[derive(Serialize, Deserialize)]
-struct Ping;
-
-impl actix::Message for Ping {
-    type Result = ();
-}
-
-impl ShardMessage for Ping {
-    const NAME: &'static str = "ping";
-}
 
 impl Fleet {
     /// Restarts nodes one at a time with another program.
@@ -49,41 +33,10 @@ impl Fleet {
         self.clients.progress_for(MIXED_FOR).await;
         assert_eq!(assert_rising_epochs(&self.log())[0], runs, "a shard restarted:\n{}", self.log());
     }
-
-    /// Checks that a lease move is refused, and that the reason names exactly the `old` nodes.
-    async fn assert_lease_move_refused(&self, old: Range<usize>) {
-        let (status, reason) = self.clients.try_api(0, Method::PUT, MOVE_LEASES, None).await;
-        assert_eq!(status, StatusCode::CONFLICT, "{reason}");
-        let named = (0..MAX_NODES).filter(|node| reason.contains(&format!("n{node} runs an older release")));
-        assert!(named.eq(old), "{reason}");
-        println!("{reason}");
-    }
-
-    /// Checks that a gateway's `ask` to a shard of this node fails without waiting for its deadline.
-    async fn assert_ask_unsupported(&self, node: usize) {
-        let ring = RingConfig::named("servers").with(|ring| {
-            ring.replication_factor = 1;
-            ring.join = false;
-        });
-        let seed = format!("127.0.0.1:{}", self.gossip_ports[node]);
-        let config = Config::builder("gateway").bind(Ipv4Addr::LOCALHOST.into(), 0).join_members([seed]);
-        let gateway = Node::builder(config.ring_with(ring).build().unwrap()).start().await.unwrap();
-        let router = Sharding::builder(&gateway.ring("servers").unwrap(), "counters", 64).start_router().await.unwrap();
-        let id = format!("n{node}");
-        let history = self.clients.history();
-        let (call, _) = replies(&history).filter(|(_, reply)| reply.node == id).last().unwrap();
-
-        let ask = router.ask_within(key_hash(format!("c{}", call.counter)), Ping, 10 * DEADLINE);
-        let error = tokio::time::timeout(DEADLINE, ask).await.unwrap().unwrap_err();
-        assert_eq!(error.kind(), MessageErrorKind::Unsupported, "{error}");
-        assert!(error.to_string().contains(&format!("instance {id} ")), "{error}");
-        println!("{error}");
-        gateway.leave().await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a build of release 9815a49; run scripts/soak upgrade"]
+#[ignore = "needs a build of the last release; run scripts/soak upgrade"]
 async fn leased_shards_survive_an_upgrade_and_a_rollback() {
     let old = std::env::var("ANNULUS_COUNTER_BEFORE").expect("scripts/soak upgrade sets ANNULUS_COUNTER_BEFORE");
     let (Some(consul), Some(etcd), Some(postgres)) = (Consul::start(), Etcd::start(), Postgres::start().await) else {
@@ -98,7 +51,6 @@ async fn leased_shards_survive_an_upgrade_and_a_rollback() {
     let with_both = ["--config", file.path().to_str().unwrap(), "--postgres", &postgres.url()];
 
     let mut fleet = Fleet::start(&old, &with_consul).await;
-    assert!(fleet.table(0).await.unwrap().lease_stores.is_none(), "{old} is newer than release 9815a49");
     fleet.add(&[3, 4]).await;
     let clients = fleet.clients.clone();
     let load = clients.start_load(DEADLINE);
@@ -106,22 +58,18 @@ async fn leased_shards_survive_an_upgrade_and_a_rollback() {
 
     fleet.roll_out(0..HALF, PROGRAM, &with_both).await;
     fleet.assert_shards_stay().await;
-    fleet.assert_lease_move_refused(HALF..MAX_NODES).await;
-    fleet.assert_ask_unsupported(HALF).await;
     fleet.roll_out(HALF..MAX_NODES, PROGRAM, &with_both).await;
-    fleet.roll_out(0..MAX_NODES, &old, &with_consul).await;
+    fleet.roll_out(0..HALF, &old, &with_both).await;
 
-    // After a lease move, the old release must accept the table in the new store.
-    fleet.roll_out(0..MAX_NODES, PROGRAM, &with_both).await;
+    // Both releases take part in a lease move, and the old one must accept the table in the new store.
     clients.api(0, Method::PUT, MOVE_LEASES, None).await;
     let has_moved = |found: &Value| {
         let participants = found["tables"][0]["lease_stores"]["participants"].as_array().unwrap();
         participants.iter().all(|one| one["using"] == json!(["etcd"]))
     };
     fleet.wait_for("shards?table=counters", has_moved).await;
-    fleet.roll_out(0..HALF, &old, &with_etcd).await;
     fleet.assert_shards_stay().await;
-    fleet.roll_out(HALF..MAX_NODES, &old, &with_etcd).await;
+    fleet.roll_out(0..MAX_NODES, &old, &with_etcd).await;
     clients.stop_load(load).await;
 
     let handoffs = fleet.assert_orderly_history().await;
