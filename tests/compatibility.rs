@@ -1,9 +1,8 @@
 //! Enforces the two promises of `docs/upgrades.md` against the baselines in `tests/releases/`.
 //!
 //! Commands and flags are checked in `cli/src/compatibility.rs`, JSON in `cli/tests/command/json_fields.rs`, and
-//! backups in `cli/tests/command/backup.rs`.
+//! backups in `cli/tests/command/backup.rs`. The library's interface is checked by compiling `tests/releases/programs`.
 
-mod api;
 mod backends;
 mod confirmations;
 mod data;
@@ -16,5 +15,4 @@ mod markers;
 mod names;
 mod raw_values;
 mod rosters;
-mod rustdoc;
 mod transfers;

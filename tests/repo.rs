@@ -352,6 +352,7 @@ fn every_test_file_belongs_to_a_test_binary() {
         let top = main.parent().unwrap();
         let mut files = Vec::new();
         collect(top, &mut files);
+        files.retain(|file| !file.starts_with(root.join("tests/releases")));
         assert!(files.len() > 5, "{files:?}");
         for file in files.iter().filter(|file| **file != main) {
             let folder = file.parent().unwrap();

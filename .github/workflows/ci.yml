@@ -38,7 +38,7 @@ jobs:
       - run: apt-get update && apt-get install --yes --no-install-recommends iproute2 nftables
       # Fetches the Kubernetes control plane, which Debian lacks.
       - uses: mamba-org/setup-micromamba@v3
-      # The version whose rustdoc `tests/compatibility/rustdoc.rs` can read.
+      # A fixed version, because each new one adds lints.
       - run: curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.95
       - run: echo "$HOME/.cargo/bin" >> "$GITHUB_PATH"
       - if: matrix.part == 'lints' || matrix.part == 'tests'

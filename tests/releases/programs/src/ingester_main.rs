@@ -1,0 +1,140 @@
+//! Runs one process of the log service. See `README.md`.
+
+use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::ingester::actor::{ACTOR, Ingester};
+use crate::ingester::http;
+use crate::ingester::replication::{Ingesters, RING, prepare, ring_config};
+use actix_web::{App, HttpServer, web};
+use annulus::instances::InstanceActors;
+use annulus::{Config, Node};
+use anyhow::{Context as _, Result, anyhow, ensure};
+use clap::{Parser, ValueEnum};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Three times the default `hand_over_timeout`.
+const LOOKBACK: Duration = Duration::from_secs(30 * 60);
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Role {
+    /// Stores lines.
+    Ingester,
+    /// Writes clients' lines to the ingesters.
+    Distributor,
+    /// Reads lines from the ingesters.
+    Querier,
+}
+
+/// A replicated log service.
+#[derive(Parser)]
+struct Arguments {
+    /// This process's part in the service.
+    role: Role,
+    /// A name that is unique, and stays the same through restarts.
+    id: String,
+    /// The address for HTTP.
+    #[arg(long)]
+    http: SocketAddr,
+    /// The address at which the other processes reach this ingester.
+    #[arg(long, required_if_eq("role", "ingester"))]
+    address: Option<SocketAddr>,
+    /// This ingester's zone.
+    #[arg(long, required_if_eq("role", "ingester"))]
+    zone: Option<String>,
+    /// The port for gossip, on the host of --http.
+    #[arg(long, default_value_t = 0)]
+    gossip: u16,
+    /// The gossip addresses of some ingesters.
+    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003")]
+    join: Vec<String>,
+    /// Keep the ring in Consul at this address, instead of in gossip.
+    #[arg(long)]
+    consul: Option<String>,
+    /// A configuration file with further settings of the node, such as those of a migration.
+    #[arg(long)]
+    config: Option<PathBuf>,
+    /// The directory in which each process has a folder.
+    #[arg(long, default_value = "ingester-data")]
+    data: PathBuf,
+}
+
+impl Arguments {
+    fn folder(&self) -> PathBuf {
+        self.data.join(&self.id)
+    }
+
+    fn node_config(&self) -> Result<Config> {
+        let mut loader = Config::loader().set(format!("node.id={}", self.id));
+        if let Some(file) = &self.config {
+            loader = loader.file(file);
+        }
+        if let Some(host) = &self.consul {
+            loader = loader.set("kv.store=consul").set(format!("kv.consul.host={host}"));
+        }
+        let mut config = loader.load()?.config;
+        config.node.address = self.address.map(|address| address.to_string()).unwrap_or_default();
+        config.node.zone = self.zone.clone().unwrap_or_default();
+        config.node.data_dir = self.folder().display().to_string();
+        config.memberlist.bind_addr = vec![self.http.ip()];
+        config.memberlist.bind_port = self.gossip;
+        config.memberlist.join_members.clone_from(&self.join);
+
+        let mut ring = ring_config(self.role == Role::Ingester);
+        if ring.join {
+            // A ring in gossip is gone after a stop of all processes. The file then gives the ingester its keys again.
+            ring.tokens_file_path = self.folder().join("tokens").display().to_string();
+        }
+        config.rings = vec![ring];
+        Ok(config)
+    }
+}
+
+#[actix_web::main]
+async fn main() -> Result<()> {
+    let arguments = Arguments::parse();
+    tracing_subscriber::fmt().init();
+    let mut sigterm = signal(SignalKind::terminate())?;
+    let listener = TcpListener::bind(arguments.http).context("cannot listen for HTTP")?;
+    std::fs::create_dir_all(arguments.folder()).context("cannot create the data directory")?;
+
+    // An ingester joins the ring once its actor has started.
+    let node = prepare(Node::builder(arguments.node_config()?)).start().await?;
+    let ring = node.ring(RING).context("the ring is not configured")?;
+    let actors = match arguments.role {
+        Role::Ingester => Ingester::builder(node.id(), &ring, arguments.folder().join("log")).start().await?,
+        Role::Distributor | Role::Querier => InstanceActors::builder(&ring, ACTOR).start_gateway()?,
+    };
+    let ingesters = web::Data::new(Ingesters { ring, actors, lookback: LOOKBACK });
+
+    // Serve the role's routes, and the node's status pages.
+    let routes = match arguments.role {
+        Role::Ingester => http::ingester,
+        Role::Distributor => http::distributor,
+        Role::Querier => http::querier,
+    };
+    let status = node.clone();
+    let app = move || {
+        let pages = web::scope("/annulus").service(annulus::http::actix::scope(&status));
+        App::new().app_data(ingesters.clone()).configure(routes).service(pages)
+    };
+    let server = HttpServer::new(app).disable_signals().shutdown_timeout(1).listen(listener)?.run();
+    let server_handle = server.handle();
+    actix::spawn(server);
+    if node.gossip_addr().is_some() {
+        node.announce_api(format!("http://{}/annulus", arguments.http)).await?;
+    }
+
+    // On SIGTERM or Ctrl-C, run the hand-over. The exit code shows whether it has succeeded.
+    let stop = async {
+        tokio::select! {
+            _ = sigterm.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+    };
+    let report = node.run_until(stop).await.map_err(|exit| anyhow!("{exit}"))?;
+    server_handle.stop(true).await;
+    ensure!(report.unfinished.is_empty(), "the node did not leave cleanly: {}", report.unfinished.join("; "));
+    Ok(())
+}
