@@ -108,7 +108,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the application metadata that the node gossips to other members, at most 481 bytes. Default: empty.
+    /// Sets the application metadata that the node gossips to other members, at most 439 bytes. Default: empty.
     ///
     /// [`Node::set_meta`] changes it at run time. Annulus appends its own metadata if there is space, and prepends the
     /// zone if `memberlist.zone_aware_routing` is enabled. Members that run other software see these additions.

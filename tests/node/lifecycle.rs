@@ -193,8 +193,8 @@ async fn startup_errors_name_the_cause() {
         assert!(matches!(error, StartError::Config(_)), "{error:?}");
         assert!(told.iter().all(|part| error.to_string().contains(part)), "{error} must mention {told:?}");
     }
-    let error = Node::builder(named("fat", 3)).meta(vec![0; 513]).start().await.unwrap_err();
-    assert!(error.to_string().contains("513"), "{error}");
+    let error = Node::builder(named("fat", 3)).meta(vec![0; 440]).start().await.unwrap_err();
+    assert!(error.to_string().contains("has 440 bytes, and at most 439"), "{error}");
     until("the first one is not disturbed", async || first.ready().is_ok()).await;
     assert_eq!(live_members(&first), ["first"]);
     first.stop().await;
@@ -426,7 +426,8 @@ async fn node_metadata_updates_reach_peers_and_survive_actor_restarts() {
     assert_eq!(meta("node-1", teller).unwrap(), "second");
     heard("second").await;
 
-    assert_eq!(teller.set_meta(vec![0; 513]).await, Err(MetaError::TooLong { len: 513 }));
+    assert_eq!(teller.set_meta(vec![0; 440]).await, Err(MetaError::TooLong { len: 440 }));
+    teller.set_meta(vec![0; 439]).await.unwrap();
     // The actor dies, and calls made meanwhile wait for its restart.
     for (fault, text) in [(Fault::Panic, "third"), (Fault::Stop, "fourth")] {
         teller.drill("membership", fault).unwrap();

@@ -9,7 +9,7 @@ pub enum MetaError {
     /// The node does not gossip.
     #[error("this node does not use the memberlist store, so it cannot gossip metadata")]
     NoGossip,
-    /// The metadata exceeds the protocol's size limit.
+    /// The metadata is too long. Gossip allows 512 bytes, of which the node reserves a part for its own entries.
     #[error("the metadata is {len} bytes long; the limit is {MAX_APPLICATION_META} bytes")]
     TooLong {
         /// The length of the metadata, in bytes.

@@ -11,7 +11,7 @@ use crate::node::Node;
 const MAX_ATTEMPTS: u32 = 3;
 
 impl Node {
-    /// Replaces the application metadata that the node gossips, at most 481 bytes.
+    /// Replaces the application metadata that the node gossips, at most 439 bytes.
     ///
     /// [`NodeBuilder::meta`](crate::node::NodeBuilder::meta) sets the initial value. Other nodes read it from
     /// [`Member::meta`](annulus_core::swim::Member::meta). When this returns, the local [`Node::members`] shows the new

@@ -15,9 +15,12 @@ use super::place::{MAX_PLACE_LEN, Place};
 use super::removal_window::RemovalWindow;
 use crate::wire::MAX_META;
 
-/// Maximum length of the application's metadata, in bytes. It leaves space for the zone prefix and for the trailer
-/// entries that Annulus nodes depend on.
-pub const MAX_APPLICATION_META: usize = MAX_META - FOOTER_LEN - 4 - MAX_PLACE_LEN - 3;
+/// Maximum length of the application's metadata, in bytes. It leaves space for the zone prefix and for every trailer
+/// entry except the API address and the ring settings.
+pub const MAX_APPLICATION_META: usize = MAX_META - MAX_PLACE_LEN - RESERVED_LEN - FOOTER_LEN;
+
+/// Space for the entries that peers depend on. They need 39 bytes, and the rest is for future entries.
+const RESERVED_LEN: usize = 49;
 
 /// The marker that ends a trailer.
 const MAGIC: [u8; 4] = *b"ann\xb5";
@@ -39,11 +42,10 @@ const PREFIX_LEN: u8 = 5;
 
 /// The entry type for [`Mirroring`]. Its value is one byte for the setting and one for [`MIGRATION_RULES`].
 const MIRRORING: u8 = 6;
-/// The version of the rules by which a node migrates values. Nodes that omit it carry their memory over at a flip.
+/// The version of the rules by which a node migrates values. Peers ignore a report without it.
 const MIGRATION_RULES: u8 = 1;
 
-/// The entry type for an observer. It has no value, and replaces [`OWN_TYPES`]: versions that do not know observers
-/// would wait forever for a member with that entry to acknowledge the steps of a guided migration.
+/// The entry type for an observer. It has no value, and replaces [`OWN_TYPES`], which it implies.
 pub(super) const OBSERVER: u8 = 7;
 
 /// The entry type for the settings of the node's rings.
@@ -71,8 +73,6 @@ const KEYLESS_TOMBSTONES: u8 = 14;
 pub(super) const ANNOUNCEMENTS: u8 = 15;
 
 /// A node's report of the stores that it writes to.
-///
-/// A node that sends this report also runs a version whose flip never brings back removed data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mirroring {
     /// The node has two stores and writes only to its primary.
@@ -110,15 +110,15 @@ pub struct Trailer {
     pub pages: bool,
     /// Whether the node is an observer, which writes to no store. Implies `own_types`.
     pub observer: bool,
-    /// The stores that the node writes to. `None` for earlier versions.
+    /// The stores that the node writes to. `None` if it has one store and does not announce `own_types`.
     pub mirroring: Option<Mirroring>,
-    /// Set if the node keeps removals for a window. `None` for earlier versions.
+    /// Set if the node keeps removals for a window.
     pub removals: Option<RemovalWindow>,
     /// Set if the node keeps values on a disk.
     pub durable: Option<Durable>,
     /// Whether the node has two stores, and has neither finished a restore nor found that it needs none.
     pub may_lack_values: bool,
-    /// Whether the node confirms on request that it does not have a key.
+    /// Whether the node confirms on request that it does not have a key. Only peers that run 0.1.6 check it.
     pub confirms_absence: bool,
     /// Whether the node stores the tombstones of entries whose key it does not have.
     pub keyless_tombstones: bool,
@@ -126,7 +126,7 @@ pub struct Trailer {
     pub announcements: bool,
     /// The prefix that dskit members read, from [`Place::encode`]. Empty without zone-aware routing.
     pub front: Bytes,
-    /// The encoded settings that decide owners in the node's rings. `None` for earlier versions.
+    /// The encoded settings that decide owners in the node's rings. `None` without `own_types`, or if they did not fit.
     pub ring_settings: Option<Bytes>,
 }
 
@@ -162,7 +162,8 @@ impl Trailer {
     }
 
     /// Returns the application's metadata with the prefix and the trailer added. Entries that do not fit are omitted,
-    /// and the metadata is returned unchanged if none remain.
+    /// and the metadata is returned unchanged if none remain. Within [`MAX_APPLICATION_META`], only the API address and
+    /// the ring settings can be omitted.
     #[must_use]
     pub fn around(&self, application: &Bytes) -> Bytes {
         let room = MAX_META.saturating_sub(application.len() + FOOTER_LEN);
@@ -180,8 +181,6 @@ impl Trailer {
             (OBSERVER, &[], self.observer),
             (COMPACT, &[], self.compact),
             (MIRRORING, &mirroring, self.mirroring.is_some()),
-            (API, api, !api.is_empty()),
-            (RING_SETTINGS, self.ring_settings.as_deref().unwrap_or_default(), self.ring_settings.is_some()),
             (PAGES, &[], self.pages),
             (REMOVALS, &removals, self.removals.is_some()),
             (DURABLE, &durable, self.durable.is_some()),
@@ -189,6 +188,9 @@ impl Trailer {
             (CONFIRMS_ABSENCE, &[], self.confirms_absence),
             (KEYLESS_TOMBSTONES, &[], self.keyless_tombstones),
             (ANNOUNCEMENTS, &[], self.announcements),
+            // These come last, because their length varies and peers treat a missing one as unknown.
+            (API, api, !api.is_empty()),
+            (RING_SETTINGS, self.ring_settings.as_deref().unwrap_or_default(), self.ring_settings.is_some()),
         ];
         let mut entries = Vec::new();
         for (number, value, is_said) in all {
@@ -271,7 +273,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::swim::members::place::NodeRole;
+    use crate::swim::members::place::{MAX_ZONE_LEN, NodeRole};
 
     fn api(url: &str) -> Trailer {
         Trailer { api: Some(url.to_owned()), ..Trailer::default() }
@@ -290,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn an_observer_omits_the_entry_that_earlier_versions_treat_as_a_participant() {
+    fn the_entry_of_an_observer_implies_own_types() {
         let observer = Trailer { observer: true, own_types: true, ..Trailer::default() };
         let meta = observer.around(&Bytes::from_static(&[7; MAX_APPLICATION_META]));
         assert_eq!(Trailer::of(&meta), Some(observer));
@@ -329,6 +331,51 @@ mod tests {
         assert_eq!(Trailer::of(&both.around(&Bytes::new())), Some(both));
     }
 
+    /// Returns a trailer with every entry that peers depend on, and the longest zone.
+    fn all_required() -> Trailer {
+        let zone = "z".repeat(MAX_ZONE_LEN);
+        Trailer {
+            api: None,
+            compact: true,
+            own_types: true,
+            pages: true,
+            observer: false,
+            mirroring: Some(Mirroring::On),
+            removals: Some(RemovalWindow::new(1)),
+            durable: Some(Durable::new("node-1")),
+            may_lack_values: true,
+            confirms_absence: true,
+            keyless_tombstones: true,
+            announcements: true,
+            front: Place { zone: &zone, role: NodeRole::Bridge }.encode().unwrap(),
+            ring_settings: None,
+        }
+    }
+
+    #[test]
+    fn the_longest_application_metadata_leaves_ten_bytes_beside_the_required_entries() {
+        let meta = all_required().around(&Bytes::from_static(&[7; MAX_APPLICATION_META]));
+        assert_eq!(Trailer::of(&meta), Some(all_required()));
+        assert_eq!(MAX_META - meta.len(), 10);
+    }
+
+    #[test]
+    fn optional_entries_never_displace_required_ones() {
+        for application_len in [0, 300, MAX_APPLICATION_META] {
+            let application = Bytes::from(vec![7; application_len]);
+            for len in 1..=255 {
+                let with_api = Trailer { api: Some("x".repeat(len)), ..all_required() };
+                let with_settings = Trailer { ring_settings: Some(vec![1; len].into()), ..all_required() };
+                for trailer in [with_api, with_settings] {
+                    let meta = trailer.around(&application);
+                    let required = Trailer { api: None, ring_settings: None, ..Trailer::of(&meta).unwrap() };
+                    assert_eq!(required, all_required(), "{len} bytes beside {application_len} of the application");
+                    assert!(meta.len() <= MAX_META);
+                }
+            }
+        }
+    }
+
     #[test]
     fn mirroring_round_trips() {
         for mirroring in [None, Some(Mirroring::Off), Some(Mirroring::On), Some(Mirroring::GossipOnly)] {
@@ -338,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_without_the_migration_rules_is_from_an_earlier_version() {
+    fn a_report_without_the_migration_rules_is_ignored() {
         assert_eq!(Trailer::of(b"\x06\x01\x01\x03ann\xb5").unwrap().mirroring, None);
     }
 
