@@ -149,7 +149,7 @@ fn a_node_that_rewrites_an_entry_drops_the_fields_that_it_does_not_know() {
     assert_eq!(fleet.on(0, read::<New>).unwrap()[0], New::Limit { rate: 1, burst: None });
 }
 
-/// Starts a fleet whose stores hold two versions of one write, as release 0.1.2 may leave them. Gossip is the primary.
+/// Starts a fleet whose stores hold two versions of one write, as stored data of format 4 may. Gossip is the primary.
 fn with_two_copies(file: &RuntimeFile, in_server: New) -> Canary {
     let fleet = Canary::start(two_stores("server", "memberlist", file));
     let now = fleet.on(0, async |node| node.now());

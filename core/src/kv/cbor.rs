@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 pub use self::records::RecordCodec;
 use super::codec::{Codec, CodecError};
-pub(crate) use super::encoding::earlier_releases;
+pub(crate) use super::encoding::added_defaults::ignoring_added_defaults;
 use super::encoding::sink;
 use super::encoding::source::{self, OnFailure};
 use super::pair::MAX_VALUE_LEN;

@@ -1,6 +1,6 @@
 //! Reads and writes CBOR so that the entries of a value can keep the bytes that they were decoded from.
 
-pub(crate) mod earlier_releases;
+pub(crate) mod added_defaults;
 mod scoped;
 pub(super) mod sink;
 pub(super) mod source;

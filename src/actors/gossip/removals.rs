@@ -45,9 +45,9 @@ pub(super) fn fleet(members: &[Arc<Member>], own: &NodeName) -> Fleet {
             fleet.lacks_gossip_primary &= trailer.removals.is_some_and(|window| window.central_primary);
             fleet.durable_holders.extend(disk.map(|disk| disk.node));
         }
-        // An observer neither writes nor compares digests, so its version and its stores do not matter.
+        // An observer neither writes nor compares digests, so its window and its stores do not matter.
         fleet.lacks_window |= !trailer.observer && trailer.removals.is_none_or(|window| window.central_primary);
-        fleet.has_earlier_version |= !trailer.observer && trailer.removals.is_none();
+        fleet.has_windowless |= !trailer.observer && trailer.removals.is_none();
         fleet.holds_expiry |= trailer.durable.is_some_and(|disk| disk.holds_expiry);
         if let Some(window) = trailer.removals {
             fleet.has_central_primary |= window.central_primary && !trailer.observer;

@@ -1,6 +1,5 @@
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -8,7 +7,6 @@ use proptest::prelude::*;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value as Json, json};
 
-use super::earlier_releases::beside_earlier_releases;
 use super::*;
 use crate::clock::Now;
 use crate::kv::encoding::structure;
@@ -52,17 +50,17 @@ fn read<V: LwwValue>(bytes: &[u8]) -> LwwMap<V> {
     LwwMap::<V>::codec().decode_partly(bytes, None).unwrap().downcast_ref::<LwwMap<V>>().unwrap().clone()
 }
 
-/// Returns a map as release 0.1.2 relays it.
+/// Returns a map that was decoded and encoded again, as in stored data of format 4 and earlier.
 fn relayed<V: LwwValue>(bytes: &[u8]) -> Vec<u8> {
     serde_cbor::to_vec(&serde_cbor::from_slice::<LwwMap<V>>(bytes).unwrap()).unwrap()
 }
 
 #[track_caller]
-fn assert_wins<V: LwwValue>(winner: &[u8], loser: &[u8], beside_earlier: bool) {
+fn assert_wins<V: LwwValue>(winner: &[u8], loser: &[u8]) {
     let mut map = read::<V>(loser);
-    beside_earlier_releases(beside_earlier, || map.join(&read(winner), now()));
+    map.join(&read(winner), now());
     assert_eq!(sink::encode(&map).unwrap(), winner);
-    assert_eq!(beside_earlier_releases(beside_earlier, || map.join(&read(loser), now())), None);
+    assert_eq!(map.join(&read(loser), now()), None);
 }
 
 #[test]
@@ -126,30 +124,12 @@ fn a_plain_decode_and_a_record_refuse_an_undecodable_entry() {
 fn a_stripped_copy_never_replaces_its_original() {
     fn check<Before: LwwValue, After: LwwValue>(value: After) {
         let original = written([value]);
-        for beside_earlier in [false, true] {
-            assert_wins::<Before>(&original, &relayed::<Before>(&original), beside_earlier);
-            assert_wins::<After>(&original, &relayed::<Before>(&original), beside_earlier);
-        }
+        assert_wins::<Before>(&original, &relayed::<Before>(&original));
+        assert_wins::<After>(&original, &relayed::<Before>(&original));
     }
     check::<Old, _>(WIDER);
     check::<Flat<Old>, _>(Flat { inner: WIDER });
     check::<Vec<Flat<Old>>, _>(vec![Flat { inner: WIDER }]);
-}
-
-#[test]
-fn beside_earlier_releases_ties_end_as_they_do_there() {
-    let labels =
-        |names: &str| written([Flat { inner: names.chars().map(|name| (name, 1)).collect::<BTreeMap<_, u8>>() }]);
-    assert_wins::<Flat<BTreeMap<char, u8>>>(&labels("z"), &labels("ab"), true);
-
-    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-    struct Replaced {
-        rate: u8,
-        #[serde(default)]
-        cap: u8,
-    }
-    let original = written([Replaced { rate: 1, cap: 9 }]);
-    assert_wins::<Replaced>(&original, &relayed::<New>(&original), true);
 }
 
 #[test]

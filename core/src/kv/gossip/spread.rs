@@ -6,7 +6,6 @@ pub(super) mod confirm;
 pub(super) mod duplicates;
 mod keyless;
 pub(super) mod push_pull;
-mod readable_copy;
 pub(super) mod repetition;
 
 use super::state::history::Recorder;

@@ -67,7 +67,6 @@ pub(crate) const LATEST_MICROS: i64 = 16_725_225_600_000_000;
 #[derive(Clone, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(transparent, bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
 pub struct LwwMap<V> {
-    #[serde(serialize_with = "slot_serde::serialize_entries")]
     entries: DigestMap<Slot<V>>,
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::merge::{merged, without_expired_tombstones};
 use crate::clock::Now;
 use crate::kv::Value;
-use crate::kv::cbor::earlier_releases::ignoring_added_defaults;
+use crate::kv::cbor::ignoring_added_defaults;
 use crate::kv::types::lww_map::micros;
 use crate::ring::Desc;
 use crate::ring::partition::PartitionRingDesc;

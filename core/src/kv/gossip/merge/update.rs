@@ -9,7 +9,6 @@ use super::commit::CommitError;
 use super::outcome::{Limit, Outcome, Rejection};
 use super::row::{self, Row};
 use crate::clock::Now;
-use crate::kv::cbor::earlier_releases::beside_earlier_releases;
 use crate::kv::codec::{Codec as _, KeyCodec};
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::stored::{Stored, new_key};
@@ -105,9 +104,7 @@ impl GossipStore {
                 stored.codec = codec;
                 let merged = match latest.ignores(liveness) {
                     true => None,
-                    false => {
-                        beside_earlier_releases(self.is_beside_earlier_version(), || stored.merged(incoming, now))?
-                    }
+                    false => stored.merged(incoming, now)?,
                 };
                 let expired = self.retention().expired_before(now, &stored);
                 let merged = merged.and_then(|merged| merged.without_expired(Some(&stored.value), expired));

@@ -296,10 +296,8 @@ impl Repair<'_> {
             let Some(source) = self.digests.source(*digest).or_else(|| self.digests.former(*digest)) else { continue };
             keys.entry(source.key().clone()).or_default().extend(source.entry().cloned());
         }
-        let parts = keys
-            .into_iter()
-            .filter_map(|(key, names)| Some(self.sender.with_readable_copy(&key, self.part(&key, &names)?)));
-        self.sender.send_pairs(now, to, parts.flatten().collect(), is_answer);
+        let parts = keys.into_iter().filter_map(|(key, names)| self.part(&key, &names));
+        self.sender.send_pairs(now, to, parts.collect(), is_answer);
     }
 
     /// Encodes the named entries of a value, or the whole value if it has no per-entry digests.

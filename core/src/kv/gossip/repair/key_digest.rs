@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Repair;
-use crate::kv::cbor::earlier_releases::beside_earlier_releases;
 use crate::kv::codec::Codec as _;
 use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::{GossipStore, MergingPeers};
@@ -75,8 +74,7 @@ impl Repair<'_> {
     /// window is in force, because nodes otherwise expire them at different times. Keeps `slot` current if it
     /// caches the encoding.
     fn compared_bytes(&self, slot: &mut Slot) -> Option<Bytes> {
-        let has_earlier = self.contents.is_beside_earlier_version();
-        if let Some(bytes) = slot.packed_without_removals().filter(|_| !has_earlier) {
+        if let Some(bytes) = slot.packed_without_removals() {
             return Some(bytes);
         }
 
@@ -90,10 +88,10 @@ impl Repair<'_> {
             true => stored.whole().without_tombstones(Some(stored.retained.horizon)),
             false => stored.value.without_tombstones(None),
         };
-        if left_out == 0 && stored.retained.is_empty() && !has_earlier {
+        if left_out == 0 && stored.retained.is_empty() {
             *slot = self.contents.with_encoding(slot.clone())?;
             return Some(slot.encoded()?.value);
         }
-        beside_earlier_releases(has_earlier, || stored.codec.encode(&compared)).ok().map(Bytes::from)
+        stored.codec.encode(&compared).ok().map(Bytes::from)
     }
 }

@@ -125,10 +125,8 @@ impl GossipStore {
 
 impl Sender<'_> {
     fn state_of(&self, limit: usize, is_wanted: impl Fn(&Route) -> bool) -> LocalState {
-        let mut pairs = Vec::new();
-        for key in self.contents.wanted_keys(is_wanted) {
-            pairs.extend(self.shared_pair(&key).into_iter().flat_map(|pair| self.with_readable_copy(&key, pair)));
-        }
+        let keys = self.contents.wanted_keys(is_wanted);
+        let mut pairs: Vec<ExtendedPair> = keys.iter().filter_map(|key| self.shared_pair(key)).collect();
         pairs.sort_by_cached_key(|pair| (!self.codecs.goes_first(&pair.key), pair.size(), pair.key.clone()));
 
         let mut state = BytesMut::new();

@@ -16,8 +16,8 @@ const JOIN_SECS: i64 = 300;
 pub struct Fleet {
     /// Whether this node or a live Annulus member keeps no window, or has a central store as its primary.
     pub lacks_window: bool,
-    /// Whether one of them announces no window at all, as 0.1.2 and earlier versions do.
-    pub has_earlier_version: bool,
+    /// Whether one of them announces no window at all, as with `removal_window: 0s`.
+    pub has_windowless: bool,
     /// Whether one of them has a central store as its primary.
     pub has_central_primary: bool,
     /// Whether all of them have one.
@@ -50,8 +50,8 @@ pub(crate) struct FleetView {
     pub(crate) current: Fleet,
     /// When this node first saw a member list.
     pub(crate) started: i64,
-    /// Whether this node has seen an earlier version or another program, whose values may be of any age.
-    pub(crate) has_met_older: bool,
+    /// Whether this node has seen a member without a window or another program, whose values may be of any age.
+    pub(crate) has_met_windowless: bool,
     /// The latest horizon of deleted keys that a live member announces.
     pub(crate) announced_horizon: i64,
     /// The result of [`GossipStore::kept_since`] when the fleet last changed.
@@ -123,7 +123,7 @@ impl FleetView {
             self.forgotten_absence = oldest;
         }
 
-        self.has_met_older |= fleet.has_earlier_version || fleet.has_foreign;
+        self.has_met_windowless |= fleet.has_windowless || fleet.has_foreign;
         self.current = fleet;
         returned
     }

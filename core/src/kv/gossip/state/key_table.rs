@@ -125,10 +125,6 @@ impl KeyTable {
         parts.map(|(_, total)| *total).fold(Total::default(), Total::plus)
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.iter().map(|(key, _)| key)
-    }
-
     /// Iterates over the keys with this prefix, except old deletes.
     pub(super) fn under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Slot> {
         let slots = self.current.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));

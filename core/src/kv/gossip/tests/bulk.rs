@@ -112,7 +112,7 @@ fn compare_with_merging(seed: u64, config: &GossipConfig, fleet: &Fleet) {
     stores[1].codecs.register("app/", Arc::new(Merging));
     for store in &mut stores {
         store.set_fleet(now, fleet.clone());
-        store.set_merging_peers(if fleet.has_earlier_version { MergingPeers::Annulus } else { MergingPeers::None });
+        store.set_merging_peers(if fleet.lacks_keyless { MergingPeers::Annulus } else { MergingPeers::None });
     }
 
     for step in 0..60 {
@@ -139,11 +139,11 @@ fn compare_with_merging(seed: u64, config: &GossipConfig, fleet: &Fleet) {
 fn a_key_that_is_stored_from_its_bytes_equals_one_that_is_merged() {
     assert!(Map::codec().is_packable(&encoded(map(start(), &["a"]))));
     let migrating = Fleet { lacks_window: true, ..Fleet::default() };
-    let beside_old = Fleet { has_earlier_version: true, lacks_keyless: true, ..migrating.clone() };
+    let beside_unrecognized = Fleet { has_windowless: true, lacks_keyless: true, ..migrating.clone() };
     let configs = [keeping(), GossipConfig { max_keys: 8, ..keeping() }, GossipConfig { max_bytes: 400, ..keeping() }];
     for seed in seeds(0..30) {
         for config in &configs {
-            for fleet in [&Fleet::default(), &migrating, &beside_old] {
+            for fleet in [&Fleet::default(), &migrating, &beside_unrecognized] {
                 compare_with_merging(seed, config, fleet);
             }
         }

@@ -1,4 +1,4 @@
-//! Stores with different versions of an entry's type, beside each other and beside release 0.1.2.
+//! Stores with different versions of an entry's type.
 
 use std::cell::RefCell;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::compact_protocol::Cluster;
 use super::*;
-use crate::kv::{CborCodec, LwwValue, RecordCodec};
+use crate::kv::{CborCodec, LwwValue};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Old {
@@ -22,29 +22,13 @@ struct New {
 const WIDER: New = New { burst: Some(2), rate: 1 };
 const UNDECODABLE: New = New { burst: None, rate: 300 };
 
-fn upgraded<V: LwwValue>() -> Arc<dyn Codec> {
+fn codec<V: LwwValue>() -> Arc<dyn Codec> {
     Arc::new(CborCodec::<LwwMap<V>>::new("map"))
 }
 
-/// Release 0.1.2 treats all values as records are treated now.
-fn earlier<V: LwwValue>() -> Arc<dyn Codec> {
-    Arc::new(RecordCodec::<LwwMap<V>>::new("map"))
-}
-
-fn pair_of_nodes(codecs: [Arc<dyn Codec>; 2], has_earlier_version: bool) -> Cluster {
+fn pair_of_nodes(codecs: [Arc<dyn Codec>; 2]) -> Cluster {
     let codecs = RefCell::new(codecs.into_iter());
-    let mut cluster = Cluster::new(2, |all| all.register(KEY, codecs.borrow_mut().next().unwrap()), 0);
-    announce(&mut cluster, has_earlier_version);
-    cluster
-}
-
-fn announce(cluster: &mut Cluster, has_earlier_version: bool) {
-    for store in &mut cluster.stores {
-        store.set_fleet(
-            cluster.now,
-            Fleet { has_earlier_version, lacks_window: has_earlier_version, ..Fleet::default() },
-        );
-    }
+    Cluster::new(2, |all| all.register(KEY, codecs.borrow_mut().next().unwrap()), 0)
 }
 
 /// Delivers the entries `0`, `1` and so on to one node, from a writer that has left.
@@ -76,7 +60,7 @@ fn assert_repair_ends(cluster: &mut Cluster) {
 
 #[test]
 fn nodes_with_different_types_agree_on_a_tie() {
-    let mut cluster = pair_of_nodes([upgraded::<Old>(), upgraded::<New>()], false);
+    let mut cluster = pair_of_nodes([codec::<Old>(), codec::<New>()]);
     deliver(&mut cluster, 0, &[Old { rate: 9 }, Old { rate: 9 }]);
     deliver(&mut cluster, 1, &[WIDER, UNDECODABLE]);
     assert_repair_ends(&mut cluster);
@@ -84,57 +68,18 @@ fn nodes_with_different_types_agree_on_a_tie() {
 }
 
 #[test]
-fn repair_ends_beside_a_member_that_strips_fields_and_rejects_entries() {
-    let mut cluster = pair_of_nodes([upgraded::<Old>(), earlier::<Old>()], true);
-    deliver(&mut cluster, 0, &[WIDER, UNDECODABLE]);
-    assert_repair_ends(&mut cluster);
-    assert_eq!(held::<New>(&cluster, 0), [WIDER, UNDECODABLE]);
-    assert_eq!(held::<Old>(&cluster, 1), [Old { rate: 1 }]);
-}
-
-#[test]
-fn repair_ends_beside_a_member_that_does_or_does_not_fill_in_defaults() {
-    for peer in [earlier::<Old>(), earlier::<New>()] {
-        let mut cluster = pair_of_nodes([upgraded::<New>(), peer], true);
-        deliver(&mut cluster, 0, &[Old { rate: 1 }]);
+fn a_stripped_copy_is_repaired_with_and_without_a_removal_window() {
+    for lacks_window in [false, true] {
+        let mut cluster = pair_of_nodes([codec::<Old>(), codec::<Old>()]);
+        for store in &mut cluster.stores {
+            store.set_fleet(cluster.now, Fleet { lacks_window, has_windowless: lacks_window, ..Fleet::default() });
+        }
+        deliver(&mut cluster, 0, &[WIDER]);
+        deliver(&mut cluster, 1, &[Old { rate: 1 }]);
+        cluster.loss = 100;
+        cluster.settle();
+        cluster.loss = 0;
         assert_repair_ends(&mut cluster);
+        assert_eq!(held::<New>(&cluster, 1), [WIDER]);
     }
-}
-
-#[test]
-fn an_earlier_member_gets_the_readable_entries_when_it_joins() {
-    let mut cluster = pair_of_nodes([upgraded::<Old>(), earlier::<Old>()], true);
-    deliver(&mut cluster, 0, &[WIDER, UNDECODABLE]);
-    let bytes = cluster.stores[0].local_state();
-    cluster.stores[1].handle(cluster.now, Input::RemoteState { bytes, join: true });
-    assert_eq!(held::<Old>(&cluster, 1), [Old { rate: 1 }]);
-}
-
-#[test]
-fn an_earlier_member_with_another_field_does_not_erase_a_write() {
-    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-    struct Other {
-        #[serde(default)]
-        cap: u8,
-        rate: u8,
-    }
-    let mut cluster = pair_of_nodes([upgraded::<Other>(), earlier::<New>()], true);
-    deliver(&mut cluster, 0, &[Other { cap: 9, rate: 1 }]);
-    cluster.pass(MINUTE);
-    assert_eq!(held::<Other>(&cluster, 0), [Other { cap: 9, rate: 1 }]);
-}
-
-#[test]
-fn a_stripped_copy_is_repaired_after_the_last_earlier_member_has_left() {
-    let mut cluster = pair_of_nodes([upgraded::<Old>(), upgraded::<Old>()], true);
-    deliver(&mut cluster, 0, &[WIDER]);
-    deliver(&mut cluster, 1, &[Old { rate: 1 }]);
-    cluster.loss = 100;
-    cluster.settle();
-    cluster.loss = 0;
-    assert_repair_ends(&mut cluster);
-
-    announce(&mut cluster, false);
-    assert_repair_ends(&mut cluster);
-    assert_eq!(held::<New>(&cluster, 1), [WIDER]);
 }

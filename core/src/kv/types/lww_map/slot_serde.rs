@@ -1,28 +1,14 @@
-//! Reads and writes the entries of a map with Serde.
+//! Reads the entries of a map with Serde.
 
 use std::fmt;
 use std::marker::PhantomData;
 
 use serde::de::{Error as _, IgnoredAny, MapAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer};
 
 use super::Slot;
 use super::slot_value::SlotValue;
-use crate::kv::encoding::earlier_releases;
 use crate::kv::encoding::source::Source;
-use crate::kv::types::digest_map::DigestMap;
-
-pub(super) fn serialize_entries<V: Serialize, S: Serializer>(
-    entries: &DigestMap<Slot<V>>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    if !earlier_releases::is_on() {
-        return entries.serialize(serializer);
-    }
-    let accepted = entries.iter().filter(|(_, slot)| slot.value.is_none() || slot.readable().is_some());
-    // Collect first, so that the map has a definite length.
-    serializer.collect_map(accepted.map(|(name, slot)| (&**name, slot)).collect::<Vec<_>>())
-}
 
 impl<'de, V: Deserialize<'de>> Deserialize<'de> for Slot<V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

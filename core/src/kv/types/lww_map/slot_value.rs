@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value as Json;
 
 use crate::kv::encoding::source::Original;
-use crate::kv::encoding::{earlier_releases, sink, structure};
+use crate::kv::encoding::{added_defaults, sink, structure};
 use crate::kv::json::EncodedJson;
 
 /// A value of type `V`.
@@ -94,12 +94,8 @@ impl<V: Serialize> SlotValue<V> {
     pub(super) fn break_tie(&self, other: &Self) -> Ordering {
         let order = structure::compare(&self.encoding(), &other.encoding());
         match order {
-            Ordering::Equal => order,
-            Ordering::Greater if earlier_releases::ignores_added_defaults() && self.is_copy_of(other) => {
-                Ordering::Equal
-            }
-            Ordering::Less if earlier_releases::ignores_added_defaults() && other.is_copy_of(self) => Ordering::Equal,
-            _ if earlier_releases::is_on() => self.earlier_order(other).unwrap_or(order),
+            Ordering::Greater if added_defaults::are_ignored() && self.is_copy_of(other) => Ordering::Equal,
+            Ordering::Less if added_defaults::are_ignored() && other.is_copy_of(self) => Ordering::Equal,
             _ => order,
         }
     }
@@ -107,18 +103,6 @@ impl<V: Serialize> SlotValue<V> {
     /// Returns `true` if decoding `original` and encoding the result gives this value's bytes.
     fn is_copy_of(&self, original: &Self) -> bool {
         original.readable().is_some_and(|decoded| decoded.encoding() == self.encoding())
-    }
-
-    /// Returns the order that earlier releases use, if its winner is exactly of this node's type. Any other winner may
-    /// owe its place to defaults that stand for lost fields.
-    fn earlier_order(&self, other: &Self) -> Option<Ordering> {
-        let mine = self.readable()?.encoding();
-        let theirs = other.readable()?.encoding();
-        match mine.cmp(&theirs) {
-            Ordering::Greater if mine == self.encoding() => Some(Ordering::Greater),
-            Ordering::Less if theirs == other.encoding() => Some(Ordering::Less),
-            _ => None,
-        }
     }
 }
 
@@ -157,8 +141,6 @@ impl<V: Serialize> Serialize for SlotValue<V> {
             Self::Original(original) => &**original,
         };
         match decoded {
-            // If an earlier release's copy loses the tie, the two nodes hold different bytes for good.
-            Ok(value) if earlier_releases::is_on() && value.break_tie(self).is_lt() => value.serialize(serializer),
             _ if sink::accepts_bytes::<S>() => {
                 let decoded = decoded.as_ref().map(|_| ()).map_err(Arc::clone);
                 sink::write_bytes(serializer, Original { bytes: bytes.clone(), decoded })

@@ -1,6 +1,6 @@
 //! Decides from the members whether the window is in force, and detects members that return too late.
 //!
-//! Only live members count. An earlier version that is away ends the window when it returns.
+//! Only live members count. A member without a window that is away ends the window when it returns.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,14 +40,10 @@ impl GossipConfig {
 }
 
 impl Contents {
-    /// Returns when this copy began, in Unix seconds, or 0 if it has met a member that keeps no such record.
+    /// Returns when this copy began, in Unix seconds, or 0 if it has met a member without a window.
     pub(crate) fn history_start(&self) -> i64 {
         let fleet = &self.lock().fleet;
-        if fleet.has_met_older { 0 } else { fleet.started }
-    }
-
-    pub(crate) fn is_beside_earlier_version(&self) -> bool {
-        self.lock().fleet.current.has_earlier_version
+        if fleet.has_met_windowless { 0 } else { fleet.started }
     }
 }
 
@@ -95,9 +91,6 @@ impl GossipStore {
         let before = rules(&state.fleet);
         let keyless_rules = |view: &FleetView| [true, false].map(|annulus_only| view.shares_keyless(annulus_only));
         let keyless_before = keyless_rules(&state.fleet);
-        if fleet.has_earlier_version != state.fleet.current.has_earlier_version {
-            state.entries.keys().for_each(|key| self.digests.mark_changed(key));
-        }
         let returned = state.fleet.update(now.unix_secs(), fleet);
         let has_changed = rules(&state.fleet) != before;
         let affects_own_types = state.fleet.allows_window(true) != before[0];
@@ -115,12 +108,6 @@ impl GossipStore {
         } else {
             self.retention().report_late(now, returned);
         }
-    }
-
-    /// Returns [`Fleet::has_earlier_version`]. All digests are computed again when it changes.
-    #[must_use]
-    pub fn is_beside_earlier_version(&self) -> bool {
-        self.contents.is_beside_earlier_version()
     }
 
     /// Schedules a sweep and a new digest for every key that may have removals. A member that is another program
