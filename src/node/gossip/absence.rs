@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use annulus_core::kv::StoreError;
 use annulus_core::kv::confirmation::Concern;
-use annulus_core::swim::Trailer;
 
 use super::confirm::request_copies;
 use crate::actors::gossip::shared::GossipShared;
@@ -24,7 +23,7 @@ impl Node {
         within: Duration,
     ) -> Result<Duration, StoreError> {
         let unshared = || gossip.read(|store| store.unshared_removal(self.now(), key));
-        if unshared().is_none() || !self.can_confirm_absence() {
+        if unshared().is_none() {
             return Ok(within);
         }
 
@@ -37,13 +36,6 @@ impl Node {
             }
         }
         Ok(within.saturating_sub(self.now().mono.saturating_duration_since(began)))
-    }
-
-    /// Returns `false` beside a release before 0.1.4, which does not respond to a request about a key that it lacks.
-    pub(super) fn can_confirm_absence(&self) -> bool {
-        let members = self.members();
-        let live = members.list.iter().filter(|member| member.is_live() && !member.is_observer());
-        live.filter_map(|member| Trailer::of(&member.announced)).all(|one| one.confirms_absence || !one.compact)
     }
 
     async fn all_confirm_removal(&self, gossip: &Arc<GossipShared>, key: &str, within: Duration) -> bool {

@@ -60,8 +60,8 @@ impl Node {
         let within = remaining.map_err(|error| Unconfirmed::because(concern, error.to_string()))?;
         let claim = match written {
             CasOutcome::Unchanged => match gossip.read(|store| store.claim_removals(self.now(), key)) {
-                Some(claim) if self.can_confirm_absence() => claim,
-                _ => return Ok(Vec::new()),
+                Some(claim) => claim,
+                None => return Ok(Vec::new()),
             },
             CasOutcome::Written { .. } if !gossip.read(|store| store.knows(key)) => {
                 let reason = format!(

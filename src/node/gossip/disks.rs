@@ -65,8 +65,7 @@ impl Node {
         let own = NodeName::from(self.gossip_name());
         let now = self.now();
         let claim = gossip.read(|store| {
-            let is_known =
-                store.holds_value(key) || (store.has_keyless_removal(now, key) && self.can_confirm_absence());
+            let is_known = store.holds_value(key) || store.has_keyless_removal(now, key);
             is_known.then(|| store.claim(now, key, written))
         });
         let claim = claim.ok_or_else(|| NotOnDisks::NoValue(key.to_owned()))?;
