@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use annulus::clock::Now;
 use annulus::config::{Config, PartitionRingConfig};
-use annulus::kv::{Counter, LwwMap, LwwRegister, LwwSet, MergeMap, Mergeable, StoreKind};
+use annulus::kv::{Counter, LwwMap, LwwRegister, LwwSet, MergeMap, Mergeable, StoreKind, Writer};
 use annulus::migration::Stage;
 use annulus::node::GuideOrder;
 use annulus::ring::partition::PartitionState;
@@ -127,7 +127,6 @@ async fn read<T: Mergeable + Serialize + DeserializeOwned>(node: &Node, prefix: 
 }
 
 /// Writes every kind of value and file, and copies them to `fixture`.
-#[expect(deprecated, reason = "released programs call these methods")]
 async fn record(kind: StoreKind, fixture: &Path) {
     let server = Server::start(kind).unwrap();
     let runtime = RuntimeFile::new(MIRROR);
@@ -165,13 +164,14 @@ async fn record(kind: StoreKind, fixture: &Path) {
     write(&node, "set/", |set: &mut LwwSet| ["kept", "removed"].into_iter().for_each(|it| set.insert(Now::read(), it)))
         .await;
     write(&node, "set/", |set: &mut LwwSet| _ = set.remove(Now::read(), "removed")).await;
+    let writer = Writer::new("node-1");
     write(&node, "counter/", |counter: &mut Counter| {
-        counter.add("node-1", 10);
-        counter.subtract("node-2", 3);
+        counter.increment(&writer, 10);
+        counter.decrement(&Writer::new("node-2"), 3);
     })
     .await;
     write(&node, "register/", |it: &mut LwwRegister<String>| it.set(Now::read(), "latest".to_owned())).await;
-    write(&node, "nested/", |map: &mut MergeMap<Counter>| map.update("hits", |hits| hits.add("node-1", 5))).await;
+    write(&node, "nested/", |map: &mut MergeMap<Counter>| map.update("hits", |hits| hits.increment(&writer, 5))).await;
 
     for goal in [Stage::Dual, Stage::Shadow] {
         let order = GuideOrder { reason: "fixture".to_owned(), ..GuideOrder::to(goal) };

@@ -88,32 +88,20 @@ impl Counter {
 
     /// Adds `amount`.
     pub fn increment(&mut self, writer: &Writer, amount: u64) {
-        self.change(&writer.0, |part| part.added = part.added.saturating_add(amount));
+        self.change(writer, |part| part.added = part.added.saturating_add(amount));
     }
 
     /// Subtracts `amount`.
     pub fn decrement(&mut self, writer: &Writer, amount: u64) {
-        self.change(&writer.0, |part| part.subtracted = part.subtracted.saturating_add(amount));
+        self.change(writer, |part| part.subtracted = part.subtracted.saturating_add(amount));
     }
 
-    /// Adds `amount` on behalf of the writer named `who`.
-    #[deprecated(note = "loses changes if `who` is reused after a restart; use `increment` with `Node::writer`")]
-    pub fn add(&mut self, who: &str, amount: u64) {
-        self.increment(&Writer::new(who), amount);
-    }
-
-    /// Subtracts `amount` on behalf of the writer named `who`.
-    #[deprecated(note = "loses changes if `who` is reused after a restart; use `decrement` with `Node::writer`")]
-    pub fn subtract(&mut self, who: &str, amount: u64) {
-        self.decrement(&Writer::new(who), amount);
-    }
-
-    fn change(&mut self, who: &str, change: impl FnOnce(&mut WriterTotals)) {
-        let before = self.parts.get(who).copied().unwrap_or_default();
+    fn change(&mut self, writer: &Writer, change: impl FnOnce(&mut WriterTotals)) {
+        let before = self.parts.get(&*writer.0).copied().unwrap_or_default();
         let mut part = before;
         change(&mut part);
         if part != before {
-            self.parts.insert(who.into(), part);
+            self.parts.insert((*writer.0).into(), part);
         }
     }
 
