@@ -84,7 +84,7 @@ impl Node {
             check_key()?;
         }
 
-        let tally = self.tally_of_copies(gossip, &claim, concern);
+        let tally = self.tally_of_copies(gossip, concern);
         let Ok(tally) = self.collect(gossip.clone(), claim.clone(), tally, request_copies, within).await else {
             return Err(Unconfirmed::discarded(concern));
         };
@@ -100,7 +100,7 @@ impl Node {
     }
 
     /// Returns a tally of copies in memory, in which only this node has confirmed.
-    pub(super) fn tally_of_copies(&self, gossip: &GossipShared, claim: &Claim, concern: Concern) -> Tally {
+    pub(super) fn tally_of_copies(&self, gossip: &GossipShared, concern: Concern) -> Tally {
         let own = self.gossip_name();
         let candidates = self.candidates(gossip);
         let peers =
@@ -109,7 +109,7 @@ impl Node {
         able.shuffle(&mut self.system.env.rng());
         let able = candidates.interleaved(able);
 
-        let mut tally = Tally::new(claim, concern, candidates, able);
+        let mut tally = Tally::new(concern, candidates, able);
         tally.by.insert(own.to_owned(), 0);
         tally
     }

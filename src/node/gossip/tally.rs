@@ -27,11 +27,7 @@ pub(super) struct Tally {
 
 impl Tally {
     /// Returns a tally without confirmations.
-    pub(super) fn new(claim: &Claim, concern: Concern, candidates: Arc<Candidates>, mut able: Vec<usize>) -> Self {
-        // A member of an earlier release that has just joined would confirm tombstones that it has skipped.
-        if claim.has_keyless() {
-            able.retain(|at| candidates.all[*at].trailer.keyless_tombstones);
-        }
+    pub(super) fn new(concern: Concern, candidates: Arc<Candidates>, able: Vec<usize>) -> Self {
         Self { concern, candidates, able, by: BTreeMap::new() }
     }
 

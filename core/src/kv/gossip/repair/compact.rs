@@ -211,7 +211,7 @@ impl Repair<'_> {
             self.digests.stalest(|key| state.entries.get(key)?.open(), now.unix_secs(), MAX_STALE_HEARTBEATS)
         };
         let Some(from) = self.config.node.clone() else { return };
-        self.fallback.await_reply(self.peers, now.mono, !stale.is_empty());
+        self.fallback.await_reply(self.peers, now.mono);
         let message = Compact { from, body: CompactMessage::Compare { sum: self.digests.sum, stale } }.encode();
         self.contents.lock().outputs.push_back(Output::Send(Outbound::ToRandomPeer(message)));
     }
@@ -243,12 +243,6 @@ impl Repair<'_> {
             return;
         }
         let sketch = self.digests.sketch(theirs.len());
-        // The first symbol covers all digests.
-        let difference =
-            sketch.symbols().first().zip(theirs.first()).map_or(0, |(local, remote)| local.sum ^ remote.sum);
-        if theirs.len() == FIRST_SYMBOLS && !self.sketch_differs(from, difference) {
-            return;
-        }
         match sketch.differences(theirs) {
             // Messages carry little, and their receiver broadcasts them again, so many values go faster in pages.
             Some((local, remote)) if self.is_bulky(from, local.len() + remote.len()) => {

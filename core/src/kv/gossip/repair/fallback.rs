@@ -33,8 +33,6 @@ pub(crate) struct Fallback {
     unanswered: u32,
     /// The differences that peers' checksums showed.
     checksums: Repeats,
-    /// The differences that older members' sketches showed. Those members do not back off themselves.
-    sketches: Repeats,
     /// The member with which values should be repaired over streams.
     pub(crate) transfer_with: Option<NodeName>,
     /// Rotates the choice of that member.
@@ -51,14 +49,11 @@ impl Fallback {
     /// Forgets the differences with a peer, because none is left or because a failed stream explains them.
     pub(crate) fn end_backoff(&mut self, peer: &NodeName) {
         self.checksums.forget(peer);
-        self.sketches.forget(peer);
     }
 
-    /// Starts the wait for a reply to a comparison. Older members reply only if they have something newer, so their
-    /// silence counts only while heartbeats are overdue.
-    pub(crate) fn await_reply(&mut self, peers: &[Peer], now: Instant, heartbeats_overdue: bool) {
-        let mut recipients = peers.iter().filter(|peer| peer.compact).peekable();
-        let is_expected = recipients.peek().is_some() && (heartbeats_overdue || recipients.all(|peer| peer.pages));
+    /// Starts the wait for a reply to a comparison, if some peer can send one.
+    pub(crate) fn await_reply(&mut self, peers: &[Peer], now: Instant) {
+        let is_expected = peers.iter().any(|peer| peer.compact);
         self.reply_due = is_expected.then(|| self.reply_due.unwrap_or(now + REPLY_TIMEOUT));
     }
 
@@ -81,7 +76,6 @@ impl GossipStore {
             self.comparison.schedule_early(now);
         }
         self.fallback.checksums.retain(&peers);
-        self.fallback.sketches.retain(&peers);
         self.peers = peers;
     }
 
@@ -100,7 +94,7 @@ impl Repair<'_> {
         if self.fallback.unanswered >= MAX_UNANSWERED {
             self.fallback.unanswered = 0;
             self.repair_over_streams(None);
-            // A push/pull with an older member can take 20 MiB, so it keeps the pace of idle comparisons.
+            // A push/pull with a member without pages can take 20 MiB, so it keeps the pace of idle comparisons.
             if !self.peers.iter().all(|peer| peer.pages) {
                 return;
             }
@@ -115,13 +109,7 @@ impl Repair<'_> {
         if pages && repeats >= REPEATS_BEFORE_STREAMS && repeats.is_power_of_two() {
             self.repair_over_streams(Some(from));
         }
-        is_retried(repeats)
-    }
-
-    /// Records that a peer's first sketch is off by `difference`. Returns whether to resolve it.
-    pub(crate) fn sketch_differs(&mut self, from: &NodeName, difference: u64) -> bool {
-        Peer::find(self.peers, from).is_none_or(|peer| peer.pages)
-            || is_retried(self.fallback.sketches.record(from, difference))
+        repeats <= REPEATS_BEFORE_BACKOFF || repeats.is_power_of_two()
     }
 
     /// Starts a push/pull, and a transfer with the member `with` or any other.
@@ -131,8 +119,4 @@ impl Repair<'_> {
         self.contents.lock().outputs.push_back(Output::Send(Outbound::PushPull));
         self.fallback.request_transfer(self.peers, with);
     }
-}
-
-const fn is_retried(repeats: u32) -> bool {
-    repeats <= REPEATS_BEFORE_BACKOFF || repeats.is_power_of_two()
 }

@@ -43,7 +43,7 @@ impl Repair<'_> {
     /// Sends the heartbeats that are newer than a peer's `stale` ones. An empty list acknowledges the comparison.
     pub(super) fn answer_heartbeats(&self, from: &NodeName, stale: &[Beat]) {
         let ours = self.newer_heartbeats(stale);
-        if !ours.is_empty() || Peer::find(self.peers, from).is_some_and(|peer| peer.pages) {
+        if !ours.is_empty() || Peer::find(self.peers, from).is_some() {
             self.sender.send_compact(from, CompactMessage::Beats(ours));
         }
     }

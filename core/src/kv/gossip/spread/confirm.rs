@@ -52,12 +52,6 @@ pub(super) enum Response {
 }
 
 impl Claim {
-    /// Returns `true` if only members that store keyless tombstones may confirm the change.
-    #[must_use]
-    pub const fn has_keyless(&self) -> bool {
-        self.has_keyless
-    }
-
     /// Returns the pairs of a request for `pair`.
     pub(crate) fn pairs(&self, mut pair: ExtendedPair) -> Bytes {
         pair.added.asked_micros = self.asked_micros;
