@@ -72,7 +72,7 @@ pub(crate) struct TransportShared {
 }
 
 impl TransportShared {
-    /// Returns whether one-way streams get a [`RECEIPT`]. With `transport: tcp`, every release accepts a high rate.
+    /// Returns whether one-way streams get a [`RECEIPT`]. With `transport: tcp`, every peer accepts a high rate.
     fn uses_receipts(&self) -> bool {
         self.plaintext == Some(TransportKind::Udp)
     }

@@ -127,8 +127,8 @@ pub(crate) enum Stores {
 pub(crate) enum Persistence {
     Memory,
     Durable,
-    /// Like release 0.1.2, the node ignores its disk and announces no removal window.
-    EarlierRelease,
+    /// The node ignores its disk and has no removal window.
+    NoWindow,
 }
 
 /// The settings of a node that replaces another after the migration.
@@ -265,7 +265,7 @@ fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number:
     match deployment.persistence.get() {
         Persistence::Memory => {}
         Persistence::Durable => config.memberlist.durable = uses_gossip,
-        Persistence::EarlierRelease => config.memberlist.removal_window = Duration::ZERO,
+        Persistence::NoWindow => config.memberlist.removal_window = Duration::ZERO,
     }
     if setup.data_dir || config.memberlist.durable {
         config.node.data_dir = path("data");

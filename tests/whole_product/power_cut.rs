@@ -1,10 +1,8 @@
 //! Kills all nodes at once, just after confirmed changes, and starts them again in any order.
 //!
 //! In gossip, the power fails within a commit, sometimes after a failed sync. One disk stays intact, and the others may
-//! return empty, damaged or old. An old disk may be from before a rollback of the flip or a downgrade. `ledger` has the
-//! rules for the values that the nodes then read.
-//!
-//! The downgrade is simulated, by nodes with no disk and no removal window.
+//! return empty, damaged or old. An old disk may be from before a rollback of the flip, or a time without disks and
+//! without a removal window. `ledger` has the rules for the values that the nodes then read.
 //!
 //! One more incident may follow: a restore from a backup and then an old volume, full disks, a disk that peers
 //! repair, or the loss of most volumes. All nodes must report the same doubts, also after a deploy, and export only if there are none.
@@ -138,7 +136,7 @@ impl PowerCut<'_> {
         self.accept_doubts()?;
         let mut old = self.images()?;
         if self.world.setup.seed % 5 == 1 {
-            self.downgrade(&mut old)?;
+            self.run_without_window(&mut old)?;
         }
         if self.world.rng.random() {
             self.record("a sync fails");
@@ -181,10 +179,10 @@ impl PowerCut<'_> {
         Ok(images)
     }
 
-    /// Kills a node that has the only copy of a change, and updates its image. The others run an earlier release until
-    /// their tombstones have expired, and are upgraded again.
-    fn downgrade(&mut self, images: &mut BTreeMap<usize, Image>) -> Result<()> {
-        self.record("a downgrade while a disk is offline");
+    /// Kills a node that has the only copy of a change, and updates its image. The others run without disks and
+    /// without a removal window until their tombstones have expired.
+    fn run_without_window(&mut self, images: &mut BTreeMap<usize, Image>) -> Result<()> {
+        self.record("no removal window while a disk is offline");
         let offline = self.running.pop().unwrap();
         self.cluster().cut(&[offline], &self.running);
         let only_copy = self.change_key(offline, ONLY_COPY, 1)?;
@@ -193,7 +191,7 @@ impl PowerCut<'_> {
         self.cluster().heal();
         self.outdated.extend(images.values().map(|image| image.disk.clone()));
 
-        self.roll_out(Persistence::EarlierRelease);
+        self.roll_out(Persistence::NoWindow);
         self.change_keys(&self.running.clone())?;
         self.settle()?;
         self.cluster().advance(3 * TOMBSTONE_LIFETIME);

@@ -163,7 +163,8 @@ pub enum NotOnDisks {
     /// The client's node has been dropped, or its store never had one.
     #[error("{NO_NODE}")]
     NoNode,
-    /// The store could not create the key, for this reason. Beside an earlier release, a removal of entries needs one.
+    /// The store could not create the key, for this reason. A removal of entries needs one while some member does not
+    /// announce that it stores removals from missing keys.
     #[error("the removal is not on disks: {0}")]
     NotStored(String),
 }

@@ -1,4 +1,4 @@
-//! Raw values: any bytes with Consul's flags, held in a map of JSON values so that every release can store them.
+//! Raw values: any bytes with Consul's flags, held in a map of JSON values so that they need no codec of their own.
 //!
 //! The map has one entry, `{"raw": {"text": "…", "flags": 0}}`, with `base64` in place of `text` if the bytes are not
 //! UTF-8. A single entry keeps concurrent writes from mixing.

@@ -244,7 +244,7 @@ impl InstanceState {
     /// Cortex's state for an ingester that is being drained. It serves reads, and writes go to another instance. This
     /// is unrelated to dskit's flag [`Instance::read_only`].
     ///
-    /// It displays as `READONLY`, but serialises as `UNKNOWN(5)`, which earlier releases can parse.
+    /// It displays as `READONLY`, but serialises as `UNKNOWN(5)`, like every state that dskit does not define.
     pub const READONLY: Self = Self::Unknown(5);
 
     /// Returns the state with this wire number.

@@ -24,8 +24,8 @@ pub(super) fn builder() -> Builder {
 
 /// Opens an existing database, and verifies all its checksums. Each attempt consumes a backend.
 ///
-/// Release 0.1.3 can leave a file whose unfinished commit refers to pages beyond its end. Such a file is extended with
-/// zeros. The checksums of those pages then fail, and the database returns to the commit before.
+/// In stored data of format 5, an unfinished commit can refer to pages beyond the end of the file. Such a file is
+/// extended with zeros. The checksums of those pages then fail, and the database returns to the commit before.
 pub(super) fn open_checked<B: StorageBackend>(new_backend: impl Fn() -> io::Result<B>) -> Result<Database, Error> {
     let mut needed_len = 0;
     loop {

@@ -18,7 +18,7 @@ type Table = TableDefinition<'static, &'static [u8], &'static [u8]>;
 /// The pairs as they are gossiped, by [`row_key`]. Keys of a type that is not registered are left alone.
 const PAIRS: Table = TableDefinition::new("pairs");
 
-/// Like [`PAIRS`], for the pairs with keyless tombstones. Release 0.1.4 and earlier ones neither create nor read it.
+/// Like [`PAIRS`], for the pairs with keyless tombstones. Stored data before format 7 lacks this table.
 const KEYLESS: Table = TableDefinition::new("keyless");
 
 /// A [`Record`] for each encoded scope.

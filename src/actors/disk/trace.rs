@@ -46,7 +46,7 @@ impl Trace {
         Some(time.map_or(undated, |unix_millis| Unsaved { unix_millis, is_dated: true }))
     }
 
-    /// Leaves the trace. Fails unless it has a time, so that the caller tries again: release 0.1.4 reads no other.
+    /// Leaves the trace. Fails unless it has a time, so that the caller tries again to record one.
     pub(super) fn leave(&mut self, now: Now, device: &dyn Device) -> io::Result<()> {
         self.is_clear = false;
         self.leave_dated(now, device).inspect_err(|_| _ = self.sentinel.trip(device))

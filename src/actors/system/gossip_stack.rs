@@ -126,7 +126,6 @@ pub(super) fn start_gossip(
     let env = events.env().clone();
     let queue = Arc::new(PacketQueue::default());
     let name = gossip_name(config, &env);
-    // Earlier versions treat an observer as a member of another program, with which they use the full encoding.
     let observer = config.node.observer;
     let compact = config.memberlist.compact_gossip && !observer;
     let to_all = config.memberlist.own_types_to_all;

@@ -6,9 +6,9 @@
 //! A writer repeats its request until it is confirmed. A *direct* message, which is meant for this peer alone, is
 //! therefore skipped while an equal one is queued. Otherwise repetitions would fill a slow queue.
 //!
-//! With `transport: udp`, releases up to 0.1.4 accept only 50 streams a second from a member. Later ones accept far
-//! more, and show it by responding with [`RECEIPT`]. Only streams without a receipt count towards the lower rate. Above
-//! it, direct messages wait and broadcasts are dropped, because the peer also gets those from relays and repairs.
+//! With `transport: udp`, an Annulus node responds with [`RECEIPT`] to each stream that it accepts. Streams without a
+//! receipt are throttled, because the peer runs memberlist or is rejecting them. Above that rate, direct messages wait
+//! and broadcasts are dropped, because the peer also gets those from relays and repairs.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,14 +28,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::transport::ByteBudget;
 
-/// The response to a one-way stream, ASCII's ACK. Earlier releases and memberlist ignore it. It is not authenticated,
+/// The response to a one-way stream, ASCII's ACK. memberlist ignores it. It is not authenticated,
 /// and does not confirm a write.
 pub(super) const RECEIPT: &[u8] = &[6];
 
 /// Maximum open one-way streams to a peer. It accepts 16 streams, which leaves four for requests.
 const MAX_OPEN: usize = 12;
 
-/// The rate of streams without a receipt. It leaves a tenth of an earlier release's limit for requests.
+/// The rate of streams without a receipt.
 const WITHOUT_RECEIPT: Rate = Rate { per_second: 45.0, burst: 225 };
 
 /// Maximum time in the queue.

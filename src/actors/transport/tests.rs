@@ -119,7 +119,7 @@ fn one_way_sender(network: &MemoryNetwork, to: SocketAddr) -> impl AsyncFn(u32) 
 }
 
 #[test]
-fn one_way_streams_stay_within_the_limits_of_an_earlier_release() {
+fn one_way_streams_stay_within_the_limits_of_a_peer_that_sends_no_receipts() {
     run_local(async {
         tokio::time::pause();
         let mut limits = crate::transport::Limits::default();

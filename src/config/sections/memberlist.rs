@@ -275,7 +275,8 @@ section! {
         /// and push/pull compares states. Other peers, such as Mimir, get the full encoding.
         pub compact_gossip: bool = true,
         /// Send Annulus-only values (JSON, counters, application types) to all members, not only to those that announce
-        /// support. Needed while the cluster has nodes of version 0.1.0-alpha.1.
+        /// support. With compact_gossip off, the node then announces no support itself, which keeps its metadata
+        /// unchanged for programs that parse it. Set it on all nodes in that case.
         pub own_types_to_all: bool,
         /// Zone-aware routing, which reduces cross-zone traffic.
         pub zone_aware_routing: ZoneAwareRoutingConfig,

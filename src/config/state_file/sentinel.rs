@@ -2,7 +2,7 @@
 //!
 //! A full btrfs refuses new files, renames and changes of a file's time. While there is room, the node therefore
 //! creates an empty file, and later deletes it to leave the mark. A second file, whose name ends in `.expected`,
-//! distinguishes that from a new directory, and from one that an earlier release wrote.
+//! distinguishes that from a new directory, and from stored data of a format without sentinels.
 
 use std::io;
 use std::path::PathBuf;

@@ -389,8 +389,8 @@ impl Import {
 
 fn merged_instead(store: &dyn Store) -> BackupFailure {
     BackupFailure::Refused(format!(
-        "{} merged the value with other content, as gossip does beside members of earlier releases. Upgrade them, and \
-         import again with --overwrite",
+        "{} merged the value with other content, as gossip does beside members that do not announce Annulus's \
+         capabilities. Turn memberlist.own_types_to_all off on all nodes, and import again with --overwrite",
         store.name()
     ))
 }

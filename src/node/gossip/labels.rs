@@ -102,7 +102,7 @@ impl Node {
         let options = gossip.transport.wire.options();
         let to = to.unwrap_or_else(|| options.label.clone());
         if !options.accepts(&to) {
-            // The first step is always safe, and earlier releases would report the pings as foreign traffic.
+            // The first step is always safe, so it needs no pings.
             return Ok(plan(&options, &to, &LabelCheck::default(), &BTreeMap::new()));
         }
         let check = match ask_once(gossip.membership.clone(), CheckLabel(to.clone())).await {

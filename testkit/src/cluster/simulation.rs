@@ -64,7 +64,7 @@ impl LargeCluster {
         Self::with_announcements(count, seed, true)
     }
 
-    /// Like [`LargeCluster::new`]. Without `announcements`, the nodes send whole updates, as they do to older members.
+    /// Like [`LargeCluster::new`]. Without `announcements`, the nodes send whole updates, as they do to dskit members.
     #[must_use]
     pub fn with_announcements(count: usize, seed: u64, announcements: bool) -> Self {
         let now = Now::read();

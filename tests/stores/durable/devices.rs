@@ -205,7 +205,7 @@ fn a_disk_that_stays_full_is_tried_less_and_less_often() {
 mod slow {
     use super::*;
 
-    /// Release 0.1.3 did not sync a new length before the commit that needed it.
+    /// In stored data of format 5, a new length may not have been synced before the commit that needed it.
     #[test]
     fn a_file_that_is_too_short_for_its_last_commit_keeps_the_earlier_ones() {
         let with_short_file = |operations| {

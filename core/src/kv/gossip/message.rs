@@ -39,8 +39,8 @@ pub struct GossipConfig {
     /// clock error. A delete with such a timestamp is kept only for [`obsolete_timeout`](Self::obsolete_timeout), not
     /// until the timestamp has passed. Default 30 minutes.
     pub max_clock_skew: Duration,
-    /// Whether Annulus-only values are sent to all members, as in 0.1.0-alpha.1. Otherwise only members that advertise
-    /// support receive them. Default `false`.
+    /// Whether Annulus-only values are sent to all members, including those whose metadata has no trailer. Otherwise
+    /// only members that advertise support receive them. Default `false`.
     pub own_types_to_all: bool,
     /// This node's name in the [compact protocol](crate::wire::compact). The default, `None`, disables the protocol.
     pub node: Option<NodeName>,

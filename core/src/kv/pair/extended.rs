@@ -1,4 +1,4 @@
-//! The fields that Annulus adds to dskit's pair. Other programs and earlier versions skip them.
+//! The fields that Annulus adds to dskit's pair. Other programs skip them.
 
 use std::ops::Deref;
 
@@ -52,7 +52,7 @@ impl ExtendedPair {
         Ok(Self { pair, added: added.unwrap_or_default() })
     }
 
-    /// Returns the pair of a key that the node does not know: a delete without a time, which no release applies.
+    /// Returns the pair of a key that the node does not know: a delete without a time, which no node applies.
     pub(crate) fn absent(key: &str, codec: &str) -> Self {
         let pair = KeyValuePair { key: key.to_owned(), codec: codec.to_owned(), deleted: true, ..Default::default() };
         Self { pair, added: Extension::default() }

@@ -68,9 +68,9 @@ fn updates_reach_every_member_without_repair_although_packets_are_lost() {
 }
 
 #[test]
-fn older_members_get_their_usual_share_of_a_burst() {
+fn members_without_announcements_get_their_usual_share_of_a_burst() {
     for len in [800, 2000] {
-        let copies_of_older = |accepting| {
+        let whole_copies = |accepting| {
             let mut net = cluster(3, 12, accepting);
             (0..40).for_each(|number| write(&mut net, 0, update(number, len)));
             net.until(secs(120), "the queues drain", |net| {
@@ -79,8 +79,8 @@ fn older_members_get_their_usual_share_of_a_burst() {
             assert!(net.nodes[8..].iter().all(|node| node.heard.len() == 40), "{len} bytes");
             net.nodes[8..].iter().map(|node| node.copies).sum::<usize>()
         };
-        let before = copies_of_older(0);
-        let after = copies_of_older(8);
+        let before = whole_copies(0);
+        let after = whole_copies(8);
         assert!(after.abs_diff(before) <= before / 10, "{len} bytes: {before} copies before, {after} after");
     }
 }

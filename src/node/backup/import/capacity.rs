@@ -22,7 +22,7 @@ pub struct ImportCapacity {
     pub free_keys: Option<u64>,
     /// The unused part of `memberlist.max_bytes`, or `None` if the import does not write to gossip.
     pub free_bytes: Option<u64>,
-    /// `memberlist.max_keys`, or `None` if the import does not write to gossip or the node is older than release 0.1.5.
+    /// `memberlist.max_keys`, or `None` if the import does not write to gossip.
     pub max_keys: Option<u64>,
 }
 

@@ -4,8 +4,8 @@
 //! are therefore saved, broadcast, repaired and confirmed like any change, although readers see no key. They move into
 //! the key's content once [it is older than they are](super::row::join). Only last-writer-wins types have them.
 //!
-//! They travel in a field that earlier releases skip. While such a release is a member, they are neither sent nor
-//! compared, and stay on the node that made the removal.
+//! They travel in a field that other programs skip. While a member that would receive them does not announce support,
+//! they are neither sent nor compared, and stay on the node that made the removal.
 
 mod expiry;
 

@@ -19,8 +19,8 @@ use crate::kv::gossip::state::stored::{Stored, new_key};
 use crate::kv::store::{StoreError, StoreKind};
 use crate::kv::value::{Value, ValueError};
 
-/// The members that merge the old content of a recreated key instead of discarding it. If there are several kinds, the
-/// greatest applies.
+/// The members that may merge the old content of a recreated key instead of discarding it. If there are several kinds,
+/// the greatest applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum MergingPeers {
@@ -29,7 +29,7 @@ pub enum MergingPeers {
     None,
     /// Other programs, which do not receive Annulus-only values.
     Foreign,
-    /// Earlier versions of Annulus.
+    /// Annulus members whose trailer reports no stores, as with `compact_gossip: false` and `own_types_to_all`.
     Annulus,
 }
 
@@ -85,7 +85,7 @@ impl GossipStore {
         }
         if !can_write(&*codec, &stored.value, value, now).map_err(|error| StoreError::of_value(key, error))? {
             let reason = "the old content would be merged back, because the key is a ring or a member runs another \
-                          program or an earlier version";
+                          program or does not announce its capabilities";
             return Err(StoreError::refused(StoreKind::Memberlist, "a replacement", key, reason));
         }
         self.write(now, key, codec, Some(stored), value, combine::replaced).map(|_| true)

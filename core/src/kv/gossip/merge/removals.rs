@@ -1,7 +1,7 @@
 //! Keeps removals of the application's keys and entries for the removal window.
 //!
 //! A removal is *recent* for `left_timeout` or `obsolete_timeout`, and follows the rules that all members share. After
-//! that it is *old*. The store keeps old removals apart, where readers, other stores and earlier versions never see
+//! that it is *old*. The store keeps old removals apart, where readers, other stores and other programs never see
 //! them. `gossip/tests/model.rs` checks these rules, and shows that each one is needed:
 //!
 //! 1. Old removals are kept only while every live Annulus member [announces the window](fleet).
@@ -11,14 +11,14 @@
 //!    new entry is merged into it.
 //! 3. A horizon follows the tombstones that were dropped, not the clock. So the horizon of a member that was away does
 //!    not cover the removals that it missed.
-//! 4. While the window is not in force, a horizon is at least the node's start. Earlier versions and central stores
-//!    report no horizon.
+//! 4. While the window is not in force, a horizon is at least the node's start. Members without a window and
+//!    central stores report no horizon.
 //! 5. A local write is ordered after the old tombstones of its entries. If that is impossible, they give way.
 //! 6. Digests cover tombstones and deleted keys, so that repair delivers them.
 //! 7. [Deleted keys](keys) share one horizon. A node announces it when a peer offers an older delete, which would
 //!    otherwise be repaired forever.
 //!
-//! Old tombstones travel in a field that earlier versions skip.
+//! Old tombstones travel in a field that other programs skip.
 
 pub(super) mod entries;
 mod fleet;

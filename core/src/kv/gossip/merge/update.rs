@@ -71,7 +71,7 @@ impl GossipStore {
                 Update { value: added, bytes, liveness: joined.liveness, ..update }
             }
             None if latest.splits(sent.liveness) => return Ok(Outcome::Unchanged),
-            // A deleted key still collects content, which earlier releases need.
+            // A deleted key still collects content, which members that merge old content need.
             None => update,
         };
         let outcome = self.join_update(now, key, codec.clone(), update, next, origin)?;

@@ -58,7 +58,7 @@ impl Repair<'_> {
         let bytes = self.compared_bytes(slot)?;
         let digest = digest_of([slot.name().as_bytes(), slot.route().id.as_bytes(), &bytes]) as u64;
         // A node that missed a recreation with equal content must learn of it, or its writes would be discarded.
-        // Earlier versions do not know the cutoff, so their digests would never match one that includes it.
+        // A member that merges old content has no cutoff, so its digest would never match one that includes it.
         let cutoff = if self.merging_peers == MergingPeers::Annulus { 0 } else { slot.liveness().cutoff };
         Some(PartDigest { digest: digest.wrapping_add_signed(cutoff), hashed_bytes: bytes.len() })
     }

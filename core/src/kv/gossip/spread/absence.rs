@@ -1,8 +1,8 @@
-//! Confirms a removal from a missing key while some member does not store keyless tombstones.
+//! Confirms a removal from a missing key while some member does not announce keyless tombstones, such as dskit.
 //!
 //! The writer asks its peers to confirm that they lack the key too, with a delete that has no time. A peer that has the
 //! key responds with it, and the writer then applies its removal and asks again. Unless all members confirm, the writer
-//! creates the key with only the tombstones. Release 0.1.4 confirms every such removal in this way.
+//! creates the key with only the tombstones.
 
 use super::confirm::Response;
 use crate::clock::Now;

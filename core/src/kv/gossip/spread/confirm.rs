@@ -257,7 +257,7 @@ impl Response {
             return Self::None;
         }
 
-        // Earlier releases give no time, and would not repeat their change.
+        // A request without a time cannot be ordered against a removal.
         let asked = pair.added.asked_micros;
         let unless_earlier =
             |event: i64| match asked > 0 && stored.codec.holds_values() && may_precede(event, asked, now) {

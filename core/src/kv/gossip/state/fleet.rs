@@ -22,7 +22,8 @@ pub struct Fleet {
     pub has_central_primary: bool,
     /// Whether all of them have one.
     pub lacks_gossip_primary: bool,
-    /// Whether this node or a live Annulus member does not announce keyless tombstones, as 0.1.4 and earlier do.
+    /// Whether this node or a live Annulus member does not announce keyless tombstones, as with
+    /// `compact_gossip: false` and `own_types_to_all`.
     pub lacks_keyless: bool,
     /// Whether a member that loads its disk asks all to keep the removals that have left the window.
     pub holds_expiry: bool,

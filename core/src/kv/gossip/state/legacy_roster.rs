@@ -1,6 +1,6 @@
-//! The roster of release 0.1.4, which names members by the checksum of their id.
+//! The roster in stored data of format 6 (see `docs/upgrades.md`), which names members by the checksum of their id.
 //!
-//! Nodes of that release still send it, and its files still have it. It stands in for the
+//! Nodes pass it on with their doubts. It stands in for the
 //! [roster](crate::kv::gossip::durability::roster) of each scope until a round has replaced it.
 
 use std::cmp::{Ordering, Reverse};

@@ -25,7 +25,8 @@ pub(crate) struct Liveness {
     /// [`recreation`](crate::kv::gossip::merge::recreation).
     pub(crate) cutoff: i64,
     /// The time of the last known delete by which entries are [ordered](crate::kv::gossip::merge::order), in
-    /// microseconds. 0 for Annulus's own keys, for a replacement, and for a delete from an earlier release.
+    /// microseconds. 0 for Annulus's own keys, for a replacement, and for a delete without an exact time, as from dskit
+    /// or in older stored data.
     pub(crate) delete_micros: i64,
     /// A time before which none of a live value's content was written to this key, in microseconds, or 0 if unknown.
     /// It precedes `millis` if several creations were merged.

@@ -125,7 +125,7 @@ impl Stored {
 
     /// Returns `true` if the pair is byte-identical to the cached encoding, as most pairs in a push/pull are.
     pub(crate) fn is_identical(&self, pair: &ExtendedPair, liveness: Liveness) -> bool {
-        // Earlier releases drop the exact times.
+        // Other programs drop the exact times when they relay a pair.
         let is_same_event = self.liveness.millis == liveness.millis && self.liveness.deleted == liveness.deleted;
         let is_known = is_same_event && self.liveness.merge(liveness, &self.codec) == self.liveness;
         let is_equal =

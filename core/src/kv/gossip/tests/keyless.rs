@@ -81,7 +81,7 @@ fn tombstones_are_compared_and_sent_only_while_all_members_store_them() {
     assert_eq!(digest(&mut here), digest(&mut there));
 
     let sent = read_state(here.local_state(), 1).next().unwrap().unwrap();
-    assert!(sent.deleted && sent.update_time_millis == 0, "an earlier release would apply a delete with a time");
+    assert!(sent.deleted && sent.update_time_millis == 0, "a peer would apply a delete with a time");
 }
 
 #[test]

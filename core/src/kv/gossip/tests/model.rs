@@ -54,7 +54,7 @@ struct Node {
     item: Option<Item>,
     horizon: u8,
     started: u8,
-    is_earlier_version: bool,
+    is_windowless: bool,
     /// Whether the node believes that the window is in force.
     keeps: bool,
 }
@@ -132,7 +132,7 @@ impl State {
     }
 
     fn is_mixed(&self) -> bool {
-        self.present().any(|number| self.nodes[number].is_earlier_version)
+        self.present().any(|number| self.nodes[number].is_windowless)
     }
 }
 
@@ -170,8 +170,8 @@ impl Removals {
     }
 
     fn should_keep(&self, state: &State, number: usize) -> bool {
-        let sees_earlier_version = state.away != Some(number) && state.is_mixed() && self.has(Rule::AllAnnounce);
-        !state.nodes[number].is_earlier_version && !sees_earlier_version
+        let sees_windowless = state.away != Some(number) && state.is_mixed() && self.has(Rule::AllAnnounce);
+        !state.nodes[number].is_windowless && !sees_windowless
     }
 
     fn digest(&self, node: Node) -> Option<Item> {
@@ -192,7 +192,7 @@ impl Removals {
 
     fn expire(&self, node: &mut Node, before: u8) {
         let dropped = node.drop_before(before);
-        if node.is_earlier_version || (self.subject == Subject::Key && !node.keeps) {
+        if node.is_windowless || (self.subject == Subject::Key && !node.keeps) {
             return;
         }
         match dropped {
@@ -223,7 +223,7 @@ impl Removals {
         self.drop_unless_kept(node, now);
 
         let mut announced = None;
-        if node.is_earlier_version || sent.is_earlier_version {
+        if node.is_windowless || sent.is_windowless {
             sent.drop_before(now);
         } else if self.subject == Subject::Key {
             let is_refused = node.writes() == 0 && sent.drop_before(node.horizon).is_some();
@@ -264,7 +264,7 @@ impl Removals {
 
         if self.is_settled(state) {
             state.has_spread = true;
-            // Beside an earlier version, repair does not deliver a missed tombstone.
+            // Beside a member without a window, repair does not deliver a missed tombstone.
             let recent = |node: Node| node.tombstone_before(now + 1) == Some(now);
             let is_missed = state.present().any(|number| !recent(state.nodes[number]));
             state.is_void |=
@@ -282,7 +282,7 @@ impl Model for Removals {
     fn init_states(&self) -> Vec<State> {
         let fleet = |is_mixed| {
             let mut state = State { has_spread: true, ..State::default() };
-            state.nodes[0].is_earlier_version = is_mixed;
+            state.nodes[0].is_windowless = is_mixed;
             (0..NODES).for_each(|number| self.see_members(&mut state, number));
             state
         };

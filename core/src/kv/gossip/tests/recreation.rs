@@ -17,7 +17,7 @@ fn codec() -> CborCodec<Counts> {
     CborCodec::new("counts")
 }
 
-/// Makes a store treat the key like a ring, which is how earlier versions treat every key.
+/// Makes a store treat the key like a ring, so that it merges the old content of a recreated key.
 struct Merging(CborCodec<Counts>);
 
 impl Codec for Merging {
@@ -198,7 +198,7 @@ fn pairs_without_a_time_or_with_an_impossible_cutoff_are_merged() {
     cluster.assert_all(&[("a", 1), ("b", 1), ("c", 1), ("d", 1)]);
 }
 
-fn with_earlier_version(seed: u64) -> Cluster {
+fn with_merging_member(seed: u64) -> Cluster {
     let mut cluster = Cluster::counting(seed);
     cluster.stores[3] =
         Cluster::new(4, |codecs| codecs.register(KEY, Arc::new(Merging(codec()))), seed).stores.remove(3);
@@ -207,9 +207,9 @@ fn with_earlier_version(seed: u64) -> Cluster {
 }
 
 #[test]
-fn earlier_versions_get_tombstones_and_prevent_a_replacement_that_they_would_undo() {
+fn merging_members_get_tombstones_and_prevent_a_replacement_that_they_would_undo() {
     for seed in seeds(0..9) {
-        let mut cluster = with_earlier_version(seed);
+        let mut cluster = with_merging_member(seed);
         cluster.add(0, &[("old", 9)]);
         cluster.settle();
         cluster.delete(0);
@@ -224,7 +224,7 @@ fn earlier_versions_get_tombstones_and_prevent_a_replacement_that_they_would_und
 #[test]
 fn random_histories_converge_and_then_compare_equal() {
     for seed in seeds(0..200) {
-        let mut cluster = if seed % 2 == 0 { Cluster::counting(seed) } else { with_earlier_version(seed) };
+        let mut cluster = if seed % 2 == 0 { Cluster::counting(seed) } else { with_merging_member(seed) };
         cluster.loss = 60;
         for _ in 0..30 {
             let node = cluster.rng.random_range(0..4);

@@ -137,18 +137,18 @@ fn timeouts_of_zero_outlast_the_window() {
 }
 
 #[test]
-fn beside_an_earlier_version_digests_and_timeouts_are_its_own() {
+fn beside_a_member_without_a_window_digests_and_timeouts_are_its_own() {
     let now = start();
     let [mut here, _] = after_removals(keeping(), now);
-    let [mut earlier, _] = after_removals(GossipConfig::default(), now);
+    let [mut windowless, _] = after_removals(GossipConfig::default(), now);
     sweep(&mut here, now + HOUR);
-    sweep(&mut earlier, now + HOUR);
-    assert_ne!(checksum(&mut here), checksum(&mut earlier));
+    sweep(&mut windowless, now + HOUR);
+    assert_ne!(checksum(&mut here), checksum(&mut windowless));
 
     here.set_fleet(now + HOUR, mixed());
-    assert_eq!(checksum(&mut here), checksum(&mut earlier));
-    create(&mut earlier, now + HOUR, "a");
-    exchange(&mut here, &mut earlier, now + HOUR);
+    assert_eq!(checksum(&mut here), checksum(&mut windowless));
+    create(&mut windowless, now + HOUR, "a");
+    exchange(&mut here, &mut windowless, now + HOUR);
     sweep(&mut here, now + HOUR);
 
     assert_eq!(live(&here), ["a", "b"]);
@@ -234,18 +234,18 @@ fn an_entry_created_after_its_tombstone_was_dropped_wins_where_the_tombstone_rem
 }
 
 #[test]
-fn an_entry_that_an_earlier_version_created_again_wins_on_a_member_that_was_away() {
+fn an_entry_that_a_member_without_a_window_created_again_wins_on_a_member_that_was_away() {
     let now = start();
     let [mut away, _] = after_removals(keeping(), now);
-    let [mut earlier, _] = after_removals(GossipConfig::default(), now);
+    let [mut windowless, _] = after_removals(GossipConfig::default(), now);
     let now = now + HOUR;
     sweep(&mut away, now);
-    sweep(&mut earlier, now);
-    create(&mut earlier, now, "a");
+    sweep(&mut windowless, now);
+    create(&mut windowless, now, "a");
 
     let mut new = node(keeping());
     new.set_fleet(now, mixed());
-    pull(&mut new, &earlier, now);
+    pull(&mut new, &windowless, now);
     new.set_fleet(now, Fleet::default());
     exchange(&mut new, &mut away, now);
 
@@ -253,7 +253,7 @@ fn an_entry_that_an_earlier_version_created_again_wins_on_a_member_that_was_away
 }
 
 #[test]
-fn the_horizon_of_a_member_that_slept_through_an_upgrade_undoes_no_removal() {
+fn the_horizon_of_a_member_that_slept_through_the_start_of_the_window_undoes_no_removal() {
     let now = start();
     let [mut here, mut away] = after_removals(keeping(), now);
     exchange(&mut here, &mut away, now);
