@@ -69,8 +69,7 @@ pub use self::guide::{GuideError, GuideLog, GuideOrder, GuideStatus, GuidedMove}
 pub use self::metrics::{Exposition, MetricsFormat, NodeCollector};
 pub use self::partition_ring::{PartitionRingHandle, PartitionRingStatus, PartitionStatus};
 pub use self::preflight::Preflight;
-#[allow(deprecated, reason = "released items stay exported")]
-pub use self::ring::{RingHandle, RingView, ShardChange, shard_of};
+pub use self::ring::{RingHandle, RingView};
 pub use self::status::{ActorStatus, InstanceStatus, RingStatus};
 pub use self::verdict::{DeadInstance, Health, Notice, RingVerdict, Verdict};
 #[cfg(feature = "http")]

@@ -1,7 +1,6 @@
 //! The application's handle to a ring.
 
 mod changes;
-mod shards;
 mod view;
 
 use std::sync::Arc;
@@ -14,8 +13,6 @@ use annulus_core::ring::{
     Batch, Desc, Operation, Owner, ReplicationSet, RingError, RingInstance, Shard, Snapshot, SnapshotRef,
 };
 
-#[allow(deprecated, reason = "released items stay exported")]
-pub use self::shards::{ShardChange, shard_of};
 pub use self::view::RingView;
 use super::blocking;
 use super::error::{NotReady, ReadOnlyError, WaitError};

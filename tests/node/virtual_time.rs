@@ -1,15 +1,11 @@
 //! Runs whole nodes in virtual time. Sockets, actors, stores and rings share one thread, and the clock advances when
 //! all of them are idle.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::swim::NodeRole;
 use annulus::testing::{BEGIN, Cluster, RING};
 use annulus::{Node, Operation, WaitError};
-use futures_util::StreamExt as _;
-use parking_lot::Mutex;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -43,45 +39,6 @@ fn the_same_seed_gives_the_same_run() {
     let first = run(5);
     assert_eq!(run(5), first);
     assert_ne!(run(6).1, first.1);
-}
-
-/// Tracks each node's shards, as reported by its stream.
-#[expect(deprecated, reason = "released programs call these methods")]
-fn follow(cluster: &Cluster, numbers: &[usize]) -> Vec<Arc<Mutex<BTreeSet<u32>>>> {
-    let follow = |number: &usize| {
-        let held = Arc::<Mutex<BTreeSet<u32>>>::default();
-        let mut shards = cluster.node(*number).ring(RING).unwrap().shards(512);
-        let known = held.clone();
-        cluster.run(async {
-            tokio::task::spawn_local(async move {
-                while let Some(change) = shards.next().await {
-                    let mut known = known.lock();
-                    assert!(change.stopped.iter().all(|shard| known.remove(shard)));
-                    assert!(change.started.iter().all(|shard| known.insert(*shard)));
-                }
-            });
-        });
-        held
-    };
-    numbers.iter().map(follow).collect()
-}
-
-#[test]
-fn every_shard_has_one_owner_and_only_shards_of_a_dead_node_move() {
-    let mut cluster = Cluster::new(5);
-    let held = follow(&cluster, &[0, 1, 2, 3, 4]);
-    cluster.advance(SECOND);
-    let counts = || held.iter().map(|held| held.lock().len()).collect::<Vec<_>>();
-    assert_eq!(counts().iter().sum::<usize>(), 512);
-    let before: Vec<BTreeSet<u32>> = held.iter().map(|held| held.lock().clone()).collect();
-
-    cluster.kill(4);
-    cluster.advance(120 * SECOND);
-    let left: usize = counts()[..4].iter().sum();
-    assert_eq!(left, 512, "the dead node's shards are reassigned");
-    for (held, before) in held[..4].iter().zip(&before) {
-        assert!(held.lock().is_superset(before), "other shards must not move");
-    }
 }
 
 #[test]

@@ -1,8 +1,6 @@
 //! Handoff without leases, in virtual time.
 
-use std::cell::RefCell;
 use std::convert::identity;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,11 +10,10 @@ use annulus::node::GuideOrder;
 use annulus::sharding::{Location, Origin, ShardError, Sharding, ShardingEvent, StopReason, StopShard};
 use annulus::testing::{Cluster, MemoryBackend, RING};
 use annulus::{Fault, RingHandle};
-use annulus_core::test_support::shard_history::History;
 use annulus_testkit::cluster::{fleet, guided};
 use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::counters::{SECOND, SHARDS, Service};
 
@@ -192,36 +189,6 @@ fn a_shard_that_never_stops_is_cancelled_and_its_successor_is_warned() {
     cluster.run(owner.drain()).unwrap();
     assert_eq!(owner.status().counters.cancelled, 1);
     assert!(matches!(origins.lock()[..], [Origin::Unknown, Origin::Failed(_)]), "{origins:?}");
-}
-
-#[test]
-#[expect(deprecated, reason = "released programs call these methods")]
-fn the_history_checker_finds_overlaps_in_the_shards_of_a_ring_handle() {
-    let history = Rc::new(RefCell::new(History::default()));
-    let began = Rc::new(std::cell::OnceCell::new());
-    let recorded = history.clone();
-    let clock = began.clone();
-    let builder = Cluster::builder(1).service(move |node, host| {
-        let history = recorded.clone();
-        let began = clock.clone();
-        node.ring(RING).unwrap().shards(SHARDS).for_each(move |change| {
-            let now = began.get_or_init(Instant::now).elapsed();
-            let mut history = history.borrow_mut();
-            change.stopped.iter().for_each(|shard| history.end(now, host.number(), *shard));
-            change.started.iter().for_each(|shard| _ = history.begin(now, host.number(), *shard, 0));
-            std::future::ready(())
-        })
-    });
-    let mut cluster = builder.start();
-    cluster.delay(&[0], &[1], Duration::from_millis(30));
-    cluster.add();
-    cluster.complete();
-    let ring = ring(&cluster, 0);
-    for shard in history.borrow().held_by(1) {
-        assert_eq!(&*ring.shard_owner(shard, SHARDS).unwrap().id, "node-1");
-    }
-    assert!(ring.shard_owner(annulus::node::shard_of(u32::MAX, SHARDS) + 1, SHARDS).is_none());
-    assert!(history.borrow_mut().check(cluster.elapsed()).unwrap_err().starts_with("overlap"));
 }
 
 mod slow {
