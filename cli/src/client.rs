@@ -234,8 +234,8 @@ impl NodeArgs {
             Some(file) => {
                 let text = crate::input::text(Some(file), annulus_core::text::MAX_SECRET_BYTES)
                     .context("the token file is unusable")?;
-                let token = annulus::http::token_of(text.as_bytes());
-                let token = token.map_err(|reason| anyhow::anyhow!("the token file {} {reason}", file.display()))?;
+                let token = annulus::http::token_of(&text)
+                    .with_context(|| format!("the token file {} is unusable", file.display()))?;
                 Some(token.to_owned())
             }
         };

@@ -8,6 +8,8 @@ use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, Read};
 
+use encoding_rs::{Encoding, UTF_8};
+
 /// Maximum size of a file that holds one token, password or key.
 pub const MAX_SECRET_BYTES: u64 = 64 << 10;
 
@@ -34,11 +36,14 @@ pub enum TextError {
         /// The line of the first invalid byte, counted from 1.
         line: usize,
     },
-    /// The bytes are in the named encoding, which is not supported.
-    #[error("it is {0}; save the text as UTF-8")]
-    Encoding(&'static str),
-    /// The text contains a NUL character, as partly written files often do.
-    #[error("line {line}: contains a NUL character; the file is damaged or is not text")]
+    /// The bytes have the byte order mark of UTF-16, but are not valid in that encoding.
+    #[error("it is incomplete or damaged UTF-16; save the text as UTF-8")]
+    DamagedUtf16,
+    /// The text contains a NUL character, as partly written files and those in other Unicode encodings do.
+    #[error(
+        "line {line}: contains a NUL character; the file is damaged, or is not text, or is UTF-32 or UTF-16 without a \
+         byte order mark. Save the text as UTF-8"
+    )]
     Nul {
         /// The line of the first NUL, counted from 1.
         line: usize,
@@ -90,17 +95,12 @@ pub fn read_bytes(source: impl Read, limit: u64) -> Result<Vec<u8>, TextError> {
 /// # Errors
 /// Fails if the bytes are not text in a supported encoding.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
-    let line_at = |bytes: &[u8], offset| bytes.iter().take(offset).filter(|byte| **byte == b'\n').count() + 1;
-    let text = match from_utf16(bytes)? {
-        Some(text) => Cow::Owned(text),
-        None => match std::str::from_utf8(bytes) {
-            Ok(text) => Cow::Borrowed(text.trim_start_matches(BOM)),
-            Err(error) => return Err(TextError::NotUtf8 { line: line_at(bytes, error.valid_up_to()) }),
-        },
-    };
-    match text.find('\0') {
-        Some(offset) => Err(TextError::Nul { line: line_at(text.as_bytes(), offset) }),
-        None => Ok(text),
+    let decoded = Decoded::new(bytes);
+    decoded.check_nul()?;
+    match decoded {
+        Decoded { is_malformed: false, text, .. } => Ok(text),
+        Decoded { is_utf16: true, .. } => Err(TextError::DamagedUtf16),
+        Decoded { .. } => Err(TextError::NotUtf8 { line: line_at(bytes, Encoding::utf8_valid_up_to(bytes)) }),
     }
 }
 
@@ -111,21 +111,52 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
 /// # Errors
 /// Fails if the file is in an unsupported encoding.
 pub fn decode_pem(bytes: &[u8]) -> Result<String, TextError> {
-    Ok(from_utf16(bytes)?.map_or_else(|| String::from_utf8_lossy(bytes), Cow::Owned).replace(BOM, ""))
+    let decoded = Decoded::new(bytes);
+    if !decoded.text.contains("-----BEGIN") {
+        decoded.check_nul()?;
+    }
+    if decoded.is_utf16 && decoded.is_malformed {
+        return Err(TextError::DamagedUtf16);
+    }
+    Ok(decoded.text.replace(BOM, ""))
 }
 
-/// Checks the first four bytes of a text.
+/// Returns `true` if a text with this start is UTF-16, and `false` if it is UTF-8. The start may end within a character.
 ///
 /// # Errors
-/// Fails if they belong to an unsupported Unicode encoding.
-pub const fn check_encoding(start: &[u8]) -> Result<(), TextError> {
-    match start {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(TextError::Encoding("UTF-32")),
-        [1..=127, 0, 1..=127, 0, ..] | [0, 1..=127, 0, 1..=127, ..] => {
-            Err(TextError::Encoding("UTF-16 without a byte order mark"))
+/// Fails if the start contains a NUL character.
+pub fn is_utf16(start: &[u8]) -> Result<bool, TextError> {
+    let decoded = Decoded::new(start);
+    decoded.check_nul()?;
+    Ok(decoded.is_utf16)
+}
+
+/// Bytes that were decoded as their byte order mark says, or as UTF-8 if they have none.
+struct Decoded<'a> {
+    /// The text without the mark, with U+FFFD in place of invalid bytes.
+    text: Cow<'a, str>,
+    is_utf16: bool,
+    is_malformed: bool,
+}
+
+impl<'a> Decoded<'a> {
+    fn new(bytes: &'a [u8]) -> Self {
+        let (mut text, encoding, is_malformed) = UTF_8.decode(bytes);
+        // A tool that converts a marked file can add a second mark.
+        if text.starts_with(BOM) {
+            text = Cow::Owned(text.trim_start_matches(BOM).to_owned());
         }
-        _ => Ok(()),
+        Self { text, is_utf16: encoding != UTF_8, is_malformed }
     }
+
+    fn check_nul(&self) -> Result<(), TextError> {
+        let line = self.text.find('\0').map(|offset| line_at(self.text.as_bytes(), offset));
+        line.map_or(Ok(()), |line| Err(TextError::Nul { line }))
+    }
+}
+
+fn line_at(bytes: &[u8], offset: usize) -> usize {
+    bytes.iter().take(offset).filter(|byte| **byte == b'\n').count() + 1
 }
 
 /// The number of bytes that [`packing`] needs.
@@ -142,21 +173,6 @@ pub fn packing(start: &[u8]) -> Option<&'static str> {
         [b'P', b'K', 3, 4, ..] => Some("zip"),
         _ if start.get(256..SIGNATURE_BYTES) == Some(b"\0ustar") => Some("tar"),
         _ => None,
-    }
-}
-
-/// Decodes UTF-16 with a byte order mark. Returns `None` if the bytes look like neither UTF-16 nor UTF-32.
-fn from_utf16(bytes: &[u8]) -> Result<Option<String>, TextError> {
-    check_encoding(bytes)?;
-    let (unit, rest): (fn([u8; 2]) -> u16, _) = match bytes {
-        [0xff, 0xfe, rest @ ..] => (u16::from_le_bytes, rest),
-        [0xfe, 0xff, rest @ ..] => (u16::from_be_bytes, rest),
-        _ => return Ok(None),
-    };
-    let (pairs, odd) = rest.as_chunks::<2>();
-    match char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>() {
-        Ok(text) if odd.is_empty() => Ok(Some(text.trim_start_matches(BOM).to_owned())),
-        _ => Err(TextError::Encoding("incomplete or damaged UTF-16")),
     }
 }
 

@@ -73,7 +73,7 @@ enum Transport {
 
 impl Decode {
     pub(crate) fn run(self, output: Format) -> anyhow::Result<ExitCode> {
-        let bytes = self.read()?;
+        let Capture { bytes, not_text } = self.read()?;
         let options = self.options()?;
         let is_stream = self.stream || self.transport == Transport::Tcp;
         let seen = match self.transport {
@@ -86,6 +86,10 @@ impl Decode {
         output.print(&answer, || pretty(&answer))?;
         let Some(stop) = seen.error else { return Ok(ExitCode::SUCCESS) };
         print_stderr(&format!("annulus: {}, byte {}: {}", stop.stage.name(), stop.offset, escape(&stop.reason)));
+        // Hex in an unsupported encoding must not be mistaken for a damaged packet.
+        if let Some(error) = not_text {
+            print_stderr(&format!("annulus: the input was read as raw bytes. If it was meant as hex: {error}"));
+        }
         Ok(ExitCode::FAILURE)
     }
 
@@ -102,27 +106,28 @@ impl Decode {
         })
     }
 
-    fn read(&self) -> anyhow::Result<Bytes> {
+    fn read(&self) -> anyhow::Result<Capture> {
         let input = input::bytes(self.file.as_deref(), MAX_INPUT)?;
         let name =
             self.file.as_ref().map_or_else(|| "standard input".to_owned(), |path| escape(&path.display().to_string()));
         let is_binary = |symbol: char| symbol.is_control() && !symbol.is_whitespace();
-        let parsed = match (!self.raw).then(|| text::decode(&input)) {
-            Some(Ok(text)) if !text.contains(is_binary) => Some(hex::parse(&text)),
-            // Hex in an unsupported encoding must not be mistaken for a damaged packet.
-            Some(Err(error @ TextError::Encoding(_))) if input.iter().skip(4).all(is_wide_hex) => {
-                Some(Err(error.into()))
+        let not_text = match (!self.raw).then(|| text::decode(&input)) {
+            Some(Ok(text)) if !text.contains(is_binary) => {
+                let bytes = hex::parse(&text).with_context(|| format!("{name} is not hex; use --raw for raw bytes"))?;
+                return Ok(Capture { bytes: bytes.into(), not_text: None });
             }
-            _ => None,
+            Some(Err(error)) => Some(error),
+            Some(Ok(_)) | None => None,
         };
-        let parsed = parsed.transpose().with_context(|| format!("{name} is not hex; use --raw for raw bytes"))?;
-        Ok(parsed.unwrap_or(input).into())
+        Ok(Capture { bytes: input.into(), not_text })
     }
 }
 
-/// Returns `true` if the byte can occur in hex text that is encoded as UTF-16 or UTF-32.
-fn is_wide_hex(byte: &u8) -> bool {
-    *byte == 0 || byte.is_ascii_hexdigit() || byte.is_ascii_whitespace()
+/// The bytes to decode.
+struct Capture {
+    bytes: Bytes,
+    /// The reason why the input was read as raw bytes without `--raw`.
+    not_text: Option<TextError>,
 }
 
 /// Returns the inspection as JSON. Adds a field `kv` to each message that carries store data, and `announcements` to

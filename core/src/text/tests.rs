@@ -74,6 +74,12 @@ fn a_refusal_names_the_cause() {
 }
 
 #[test]
+fn pem_in_an_unsupported_encoding_is_refused_with_the_cause() {
+    let error = decode_pem(&utf16("-----BEGIN\n", u16::to_le_bytes)).unwrap_err().to_string();
+    assert!(error.contains("UTF-16 without a byte order mark"), "{error}");
+}
+
+#[test]
 fn an_endless_source_is_refused_at_the_limit() {
     let error = read(io::repeat(b'a'), 64 << 10).unwrap_err();
     assert_eq!(error.to_string(), "it is larger than the limit of 64 KiB");

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use annulus_core::text::{self, MAX_SECRET_BYTES, TextError};
+use annulus_core::text::{MAX_SECRET_BYTES, TextError};
 use sha2::{Digest as _, Sha256};
 
 use crate::text_file;
@@ -34,52 +34,29 @@ pub enum AdminError {
         /// The path of the token file.
         file: PathBuf,
     },
-    /// The file's content is not a valid token.
-    #[error("http.admin_token_file {}: the file {reason}", file.display())]
+    /// The file is not a regular file with a valid token.
+    #[error("http.admin_token_file {}: {reason}", file.display())]
     Unusable {
         /// The path of the token file.
         file: PathBuf,
-        /// The reason why the content is invalid.
-        reason: TokenError,
+        /// The reason why the file is invalid.
+        reason: String,
     },
 }
 
-/// The reason why a token file is unusable. Each message continues a sentence that starts with "the file".
+/// The error for a token that cannot be sent in an HTTP header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("it has more than one line, or characters that no HTTP header can carry; write one token in ASCII")]
 #[non_exhaustive]
-pub enum TokenError {
-    /// The file is in UTF-16, as some Windows editors save it.
-    #[error("is written in UTF-16; write the token in ASCII")]
-    Utf16,
-    /// The file is not UTF-8.
-    #[error("is not text; write the token in ASCII")]
-    NoText,
-    /// The text cannot be sent in an HTTP header.
-    #[error("has more than one line, or characters that no HTTP header can carry; write one token in ASCII")]
-    NoHeader,
-    /// The path is a directory, a pipe or a device.
-    #[error("is not a regular file")]
-    NoFile,
-    /// The file is larger than 64 KiB.
-    #[error("is larger than 64 KiB; it must contain only the token")]
-    TooLarge,
-}
+pub struct TokenError;
 
-/// Extracts the token from a file's content, removing a byte order mark and surrounding whitespace. Returns an empty
-/// string if nothing remains.
+/// Extracts the token from a file's text, removing surrounding whitespace. Returns an empty string if nothing remains.
 ///
 /// # Errors
-/// Returns a [`TokenError`] if the content is not a single line of printable ASCII.
-pub fn token_of(bytes: &[u8]) -> Result<&str, TokenError> {
-    if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        return Err(TokenError::Utf16);
-    }
-    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    let token = std::str::from_utf8(bytes).map_err(|_| TokenError::NoText)?.trim();
-    if !token.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
-        return Err(TokenError::NoHeader);
-    }
-    Ok(token)
+/// Returns a [`TokenError`] if the text is not a single line of printable ASCII.
+pub fn token_of(text: &str) -> Result<&str, TokenError> {
+    let token = text.trim();
+    if token.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) { Ok(token) } else { Err(TokenError) }
 }
 
 /// A loaded token file.
@@ -93,15 +70,12 @@ pub(crate) struct TokenFile {
 pub(crate) fn read(file: &Path) -> Result<TokenFile, AdminError> {
     let unreadable = |source| AdminError::Unreadable { file: file.to_owned(), source };
     let unusable = |reason| AdminError::Unusable { file: file.to_owned(), reason };
-    let bytes = text_file::read_bytes(file, MAX_SECRET_BYTES).map_err(|error| match error {
+    let text = text_file::read(file, MAX_SECRET_BYTES).map_err(|error| match error {
         TextError::Io(source) => unreadable(source),
-        TextError::TooLarge(_) => unusable(TokenError::TooLarge),
-        _ => unusable(TokenError::NoFile),
+        error => unusable(error.to_string()),
     })?;
     let metadata = std::fs::metadata(file).map_err(unreadable)?;
-    // If decoding fails, pass the raw bytes to `token_of`, whose error says why they are unusable.
-    let text = text::decode(&bytes);
-    match token_of(text.as_deref().map_or(&bytes[..], str::as_bytes)).map_err(unusable)? {
+    match token_of(&text).map_err(|error| unusable(error.to_string()))? {
         "" => Err(AdminError::Empty { file: file.to_owned() }),
         token => Ok(TokenFile { digest: digest(token), open: open_to_others(&metadata) }),
     }
@@ -125,9 +99,9 @@ mod tests {
 
     #[test]
     fn token_is_trimmed_and_must_be_a_valid_header_value() {
-        assert_eq!(token_of(b"\xef\xbb\xbf s3cret\r\n"), Ok("s3cret"));
-        assert_eq!(token_of(b" \n"), Ok(""));
-        for unusable in [&b"\xff\xfes\0"[..], b"\xfe\xff\0s", b"\xff", b"one\ntwo", "s\u{e4}".as_bytes(), b"a\0b"] {
+        assert_eq!(token_of(" s3cret\r\n"), Ok("s3cret"));
+        assert_eq!(token_of(" \n"), Ok(""));
+        for unusable in ["one\ntwo", "s\u{e4}", "a\0b"] {
             assert!(token_of(unusable).is_err(), "{unusable:?}");
         }
     }

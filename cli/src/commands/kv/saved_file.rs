@@ -50,9 +50,8 @@ impl SavedFile {
             bail!("it is packed with {packing}; unpack it first");
         }
         ensure!(!content.start.is_empty(), "it is empty");
-        text::check_encoding(&content.start)?;
 
-        let was_utf16 = matches!(content.start[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
+        let was_utf16 = text::is_utf16(&content.start)?;
         let reader = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(content.whole());
         Ok(Text { reader: Box::new(reader), was_utf16 })
     }
