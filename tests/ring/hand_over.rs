@@ -90,9 +90,10 @@ async fn instance_waits_for_hand_over_before_becoming_active_and_before_leaving(
 
     let leaving = tokio::spawn(async move { second.leave().await });
     until("the second one gives its keys away", async || told.lock().len() == 2).await;
+    // A leave sends every key that the instance may hold, not only those that it owns.
     assert_eq!(
         told.lock()[1],
-        Call { reason: HandOverReason::Leaving, keys: owned, routes: vec!["node-2 to node-1".to_owned()] }
+        Call { reason: HandOverReason::Leaving, keys: 1 << 32, routes: vec!["node-2 to node-1".to_owned()] }
     );
     until("it is LEAVING", async || state(&first, "node-2") == Some(InstanceState::Leaving)).await;
     go_on.notify_one();
