@@ -18,7 +18,6 @@ use actix::{
 };
 use annulus_core::guide::{Adopted, Chain};
 use annulus_core::kv::KeyChange;
-use annulus_core::migration::{Peer, PeerKind};
 use annulus_core::swim::Member;
 
 use self::gates::CHECK_INTERVAL;
@@ -134,12 +133,9 @@ impl Guide {
     }
 }
 
-/// Returns whether some members take no part in the beacons of a guided migration. That applies to other programs, and
-/// to earlier versions while an observer is a member.
+/// Returns whether a live member runs another program, which takes no part in the beacons of a guided migration.
 fn may_lack_beacons(members: &[Arc<Member>]) -> bool {
-    let live = || members.iter().filter(|one| one.is_live());
-    let has_outdated = || Peer::live(members).iter().any(|peer| peer.kind == PeerKind::Outdated);
-    live().any(|one| !one.reads_own_types()) || (live().any(|one| one.is_observer()) && has_outdated())
+    members.iter().any(|one| one.is_live() && !one.reads_own_types())
 }
 
 impl Actor for Guide {

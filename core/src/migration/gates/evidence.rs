@@ -44,8 +44,8 @@ impl EvidenceCache {
     }
 }
 
-/// Returns whether every node that may write a value would have recorded its flip. Earlier versions and other programs
-/// do not, and neither does a node that has only the secondary store.
+/// Returns whether every node that may write a value would have recorded its flip. Other programs do not, and
+/// neither does a node that has only the secondary store.
 pub(crate) fn all_report(shared: &Shared, heartbeats: &Heartbeats, members: Option<&[Peer]>, now: Now) -> bool {
     let has_report = |(id, _): &(&str, &str)| shared.durable.record.has_report(id);
     members.unwrap_or_default().iter().all(|peer| peer.kind == PeerKind::Reports(Mirroring::On))
@@ -143,16 +143,9 @@ pub(super) fn members_gate(facts: &Facts<'_>, live: &[Live<'_>], _: Now) -> Resu
     Ok(format!("every live instance is a gossip member ({})", count(members, "member")))
 }
 
-pub(super) fn versions_gate(facts: &Facts<'_>, _: &[Live<'_>], _: Now) -> Result<String, Objection> {
-    if facts.members.is_none() && !facts.uses_gossip() {
-        return Ok("this node is up to date; without gossip, each node must be checked".to_owned());
-    }
-    let peers = facts.members.ok_or(Objection::MembersUnknown)?;
-    let outdated = peers.iter().filter(|peer| peer.kind == PeerKind::Outdated);
-    match summarize_names(outdated.map(|peer| &*peer.name)) {
-        Some((members, such_as)) => Err(Objection::OutdatedMembers { members, such_as }),
-        None => Ok("no member runs an outdated version of Annulus".to_owned()),
-    }
+/// A node knows only its own version. The coordinator and the preflight check close this gate when they compare nodes.
+pub(super) fn versions_gate(_: &Facts<'_>, _: &[Live<'_>], _: Now) -> Result<String, Objection> {
+    Ok("`annulus migrate` compares the versions of the nodes".to_owned())
 }
 
 pub(super) fn heartbeats_gate(facts: &Facts<'_>, live: &[Live<'_>], now: Now) -> Result<String, Objection> {
@@ -201,8 +194,6 @@ pub(super) fn mirroring_gate(facts: &Facts<'_>, live: &[Live<'_>], _: Now) -> Re
     {
         return Err(Objection::NotMirroring { store, instances, such_as });
     }
-    // Leave out members with an outdated Annulus version. They close the `versions` gate instead, because that is a
-    // gate for which the outdated version accepts an override.
     match select(live, |one| matches!(one.kind(), None | Some(PeerKind::Foreign))) {
         Some((instances, such_as)) => Err(Objection::MirroringUnknown { instances, such_as }),
         None => {

@@ -109,9 +109,8 @@ gates! {
     MEMBERS = "members", Instances(|facts| facts.uses_gossip(), evidence::members_gate),
         &[Mirror, Backfill, Flip, RequireParity, Soak, Seal], "Every live instance matches its own gossip member",
         "Check `join_members`, the firewall and the label";
-    // Outdated members flip without waiting, so `require_parity` would split the fleet if it waited for them.
     VERSIONS = "versions", Instances(|_| true, evidence::versions_gate), &[Mirror, Backfill, Flip, Seal],
-        "All nodes run the same minor version, and no member runs a release whose flip can bring back removed data",
+        "All nodes run the same minor version",
         "Finish the upgrade";
     // A node discards the evidence for the next three gates when it flips, so they cannot block the soak.
     HEARTBEATS = "heartbeats", Instances(|facts| facts.mirrors(), evidence::heartbeats_gate), &[Flip, RequireParity],

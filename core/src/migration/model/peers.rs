@@ -21,11 +21,9 @@ pub struct Peer {
 /// The program that a member runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerKind {
-    /// An Annulus version that reports its use of the stores, and whose flip never brings back removed data.
+    /// An Annulus node that reports its use of the stores.
     Reports(Mirroring),
-    /// An earlier Annulus version.
-    Outdated,
-    /// Another program, such as Mimir. It cannot report whether it mirrors.
+    /// Another program such as Mimir, or a node whose metadata has no such report. It may or may not mirror.
     Foreign,
 }
 
@@ -36,10 +34,9 @@ impl Peer {
         let peer = |member: &Member| Self {
             name: member.name.to_string(),
             ip: member.addr.to_ip().map(|ip| ip.to_canonical()),
-            kind: match Trailer::of(&member.announced) {
-                Some(trailer) => trailer.mirroring.map_or(PeerKind::Outdated, PeerKind::Reports),
-                None => PeerKind::Foreign,
-            },
+            kind: Trailer::of(&member.announced)
+                .and_then(|trailer| trailer.mirroring)
+                .map_or(PeerKind::Foreign, PeerKind::Reports),
         };
         members.iter().filter(|member| member.is_live() && !member.is_observer()).map(|member| peer(member)).collect()
     }

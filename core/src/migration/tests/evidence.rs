@@ -191,7 +191,6 @@ fn each_member_must_report_that_it_mirrors() {
         (PeerKind::Reports(Mirroring::Off), "mirroring closed"),
         (PeerKind::Reports(Mirroring::GossipOnly), ""),
         (PeerKind::Foreign, "mirroring unknown"),
-        (PeerKind::Outdated, "versions closed"),
     ] {
         scenario.set_kind_of_c(Some(kind));
         assert_eq!(scenario.blocking(), expected, "{kind:?}");

@@ -104,7 +104,7 @@ fn a_key_that_the_migration_did_not_copy_is_left_alone() {
 fn nothing_is_removed_beside_a_member_that_cannot_report() {
     let mut pair = Pair::new();
     for node in &mut pair.nodes {
-        node.input(Input::Members(vec![Peer { name: "old".into(), ip: None, kind: PeerKind::Outdated }]));
+        node.input(Input::Members(vec![Peer { name: "mimir".into(), ip: None, kind: PeerKind::Foreign }]));
     }
     pair.put(Side::A, "k", "y");
     pair.assert_undecided("y/xy");

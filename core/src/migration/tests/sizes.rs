@@ -285,7 +285,7 @@ fn phase_and_gate_events_are_emitted_only_on_change() {
         closed.extend(changes(&mut bench));
     }
     let closed: Vec<_> = closed.into_iter().map(|(gate, open, _)| (gate, open)).collect();
-    assert_eq!(closed, ["members", "versions", "mirroring"].map(|gate| (gate.to_owned(), false)), "once");
+    assert_eq!(closed, ["members", "mirroring"].map(|gate| (gate.to_owned(), false)), "once");
     bench.input(Input::Members(super::evidence::mirroring_peers(["a", "k", "x"])));
     let mut opened = changes(&mut bench);
     for _ in 0..5 {
@@ -293,7 +293,7 @@ fn phase_and_gate_events_are_emitted_only_on_change() {
         opened.extend(changes(&mut bench));
     }
     let opened: Vec<_> = opened.into_iter().map(|(gate, _, reason)| (gate, reason)).collect();
-    assert_eq!(opened.len(), 3);
+    assert_eq!(opened.len(), 2);
     assert_eq!(opened[0], ("members".to_owned(), "every live instance is a gossip member (3 members)".to_owned()));
 }
 
