@@ -239,8 +239,6 @@ pub(crate) enum TransferOrder {
     /// Record that a backup was imported.
     #[cfg(feature = "http")]
     Imported,
-    /// Request these keys from an older member.
-    FetchByName(Vec<String>),
 }
 message!(TransferOrder => ());
 

@@ -142,8 +142,8 @@ pub static ROUTES: &[Route] = routes! {
     }
     "/api/v1/kv" "list or watch the store's keys" { GET kv::list } values
     "/api/v1/kv/{key*}" "read, watch, write or delete a key" { GET kv::get, PUT kv::put, DELETE kv::delete } values
-    "/api/v1/catch-up" "progress of catching up on values; request keys by name (POST), or stop waiting (DELETE)" {
-        GET catch_up::show, POST catch_up::fetch, DELETE catch_up::skip
+    "/api/v1/catch-up" "progress of catching up on values, or stop waiting (DELETE)" {
+        GET catch_up::show, DELETE catch_up::skip
     } values
     "/api/v1/export" "a backup of the application's values" { GET backup::export } values
     "/api/v1/import" "add or replace keys from a backup" { POST backup::import } import

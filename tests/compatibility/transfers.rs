@@ -91,7 +91,7 @@ impl Member {
             self.transfers.disk_completed(now, &mut self.store, outcome);
         }
         while let Some(outgoing) = self.transfers.poll_request() {
-            let response = other.respond(now, &outgoing.message.unwrap(), log);
+            let response = other.respond(now, &outgoing.message, log);
             self.merge(now, response.pairs.clone());
             self.transfers.completed(now, &mut self.store, outgoing.id, Ok(response));
         }
@@ -140,7 +140,7 @@ fn record(file: &Path) {
     }
 
     let coverage = Coverage::new(&Codecs::default(), "map/").request(&first.peer);
-    first.respond(now, &coverage.message.unwrap(), &mut log);
+    first.respond(now, &coverage.message, &mut log);
     log.push(forced_save());
     fs::write(file, format!("{:#}\n", serde_json::json!(log))).unwrap();
 }

@@ -215,7 +215,6 @@ async fn values_and_keys(client: &mut Client) {
             "annulus keys list",
         ])
         .await;
-    client.call("POST /api/v1/catch-up", "", Some(json!({ "keys": [] }))).await;
     client.once(&["DELETE /api/v1/catch-up", "annulus kv catch-up --skip", "annulus kv accept-loss"]).await;
     client.once(&["GET /api/v1/export?partial", "annulus kv import tests/data/backup-v1.jsonl --dry-run"]).await;
     let backup = std::fs::read_to_string(root().join("tests/data/backup-v1.jsonl")).unwrap();

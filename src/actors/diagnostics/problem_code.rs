@@ -184,14 +184,15 @@ problem_codes! {
     }
     CatchUpIncomplete = "catch_up_incomplete" {
         explanation: "The node serves the prefix in the subject, but may lack some of its keys. A member that had more \
-            stopped during the [catch-up](values.md#catching-up), a live member was unreachable, or this node cannot \
-            decode some values.",
+            stopped during the [catch-up](values.md#catching-up), a live member was unreachable or too old, or this \
+            node cannot decode some values.",
         remedy: "Restart no other node. Reconnect the member that the message names; the problem clears when its keys \
             have arrived. If they are lost, write them again and run `annulus kv catch-up --skip`.",
     }
     CatchUpStalled = "catch_up_stalled" {
         explanation: "The node has made no progress in [catching up](values.md#catching-up) on the prefix in the \
-            subject for 30 seconds, or its limits are too small. Operations on that prefix in gossip fail.",
+            subject for 30 seconds, its limits are too small, or a member is too old to transfer its keys. Operations \
+            on that prefix in gossip fail.",
         remedy: "Restart no other node, and remove the cause that the message names. `annulus kv catch-up --skip` ends \
             the wait without the missing keys.",
         not_ready: "while gossip is the primary store",

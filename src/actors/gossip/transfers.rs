@@ -76,7 +76,9 @@ pub(crate) fn peers(members: &[Arc<Member>], local: &NodeName) -> Arc<[Peer]> {
     });
 
     let peer = |member: &Arc<Member>| {
-        let trailer = Trailer::of(&member.announced).filter(|trailer| trailer.own_types && !trailer.observer)?;
+        // A member that announces only the compact encoding holds values too, but is too old to transfer them.
+        let holds_values = |trailer: &Trailer| (trailer.own_types || trailer.compact) && !trailer.observer;
+        let trailer = Trailer::of(&member.announced).filter(holds_values)?;
         let durable = trailer.durable.map(|durable| durable.node);
         Some(Peer { name: member.name.clone(), pages: trailer.pages, compact: trailer.compact, durable })
     };
@@ -113,7 +115,6 @@ impl Handler<TransferOrder> for Gossip {
             }
             #[cfg(feature = "http")]
             TransferOrder::Imported => self.transfers.imported(now, &self.shared.store()),
-            TransferOrder::FetchByName(keys) => self.transfers.fetch_by_name(now, &self.shared.store(), keys),
         }
         self.work(ctx);
     }

@@ -3,19 +3,11 @@
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::{Response, json};
-use crate::http::types::{CatchUp, StoreKeys};
+use crate::http::types::CatchUp;
 use crate::node::Node;
 
 pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
-    Ok(json(&status(call.node())))
-}
-
-pub(crate) async fn fetch(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&[])?;
-    let body: StoreKeys = serde_json::from_slice(&call.body)
-        .map_err(|error| ApiError::bad_request(format!(r#"the body must be {{"keys": ["…"]}}: {error}"#)))?;
-    call.node().catch_up_on(body.keys).await;
     Ok(json(&status(call.node())))
 }
 

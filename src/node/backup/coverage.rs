@@ -9,7 +9,7 @@ use annulus_core::kv::gossip::Peer;
 use annulus_core::kv::gossip::transfer::{Coverage, Purpose};
 use annulus_core::migration::TableKey;
 use annulus_core::ring::RingCodec;
-use annulus_core::ring::partition::{PARTITION_RING_CODEC_ID, PartitionRingCodec};
+use annulus_core::ring::partition::PartitionRingCodec;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::requests::with_backoff;
@@ -32,7 +32,7 @@ const RETRY_FOR: Duration = Duration::from_secs(2);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Maximum concurrent requests to members. An older member responds with up to 20 MiB.
+/// Maximum concurrent requests to members.
 const CONCURRENT_REQUESTS: usize = 4;
 
 impl Stores {
@@ -110,7 +110,7 @@ impl Stores {
             if let Some(record) = &response.header.doubts {
                 contents.merge_doubts(record);
             }
-            match coverage.uncovered(response, &[RingCodec.id(), PARTITION_RING_CODEC_ID]) {
+            match response.header.uncovered {
                 Some(key) => Err(uncovered(&format!("the member {}", peer.name), &key)),
                 None => Ok(()),
             }

@@ -1,8 +1,8 @@
-//! An operator's ways to end a catch-up that has stalled.
+//! Ends a catch-up that has stalled, on an operator's order.
 
 use annulus_core::kv::gossip::transfer::Purpose;
 
-use crate::actors::protocol::{SkipCatchUp, TransferOrder};
+use crate::actors::protocol::SkipCatchUp;
 use crate::actors::supervision::ask::ask;
 use crate::node::Node;
 
@@ -31,14 +31,6 @@ impl Node {
             held.check().await;
         }
         ended
-    }
-
-    /// Requests these keys from the member of an older release that this node is catching up from. Such a member cannot
-    /// list a large store by gossip, so list its keys with [`Store::list`](crate::kv::Store::list) or its HTTP API.
-    ///
-    /// Returns once the keys are queued. Does nothing unless the node is waiting for such a member.
-    pub async fn catch_up_on(&self, keys: Vec<String>) {
-        self.system.order_transfer(TransferOrder::FetchByName(keys)).await;
     }
 
     /// Returns the state of each registered prefix in gossip.

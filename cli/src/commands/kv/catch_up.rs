@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use annulus::http::types::{CatchUp, StoreKeys};
-use anyhow::{Context as _, bail};
+use annulus::http::types::CatchUp;
+use anyhow::bail;
 use reqwest::Method;
 
 use crate::client::{ApiResponse, NodeArgs};
@@ -12,20 +12,13 @@ use crate::output::{Format, escape};
 
 pub(super) const PATH: &str = "/api/v1/catch-up";
 
-/// Number of keys in one request. Keys of the maximum length then fit in the limit on a request's body.
-const KEYS_PER_REQUEST: usize = 4096;
-
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CatchUpArgs {
-    /// List the keys of the older member with this HTTP API, so that the node can request them by name. Releases before
-    /// 0.1.3 cannot list a large store by gossip.
-    #[arg(long, value_name = "URL", value_parser = crate::address::url)]
-    from: Option<String>,
     /// Stop waiting, and accept the node's keys as complete. Missing keys then read as absent, and are lost once the
     /// members that have them stop. On a node that is not waiting, do the same as `annulus kv accept-loss`.
-    #[arg(long, conflicts_with = "from")]
+    #[arg(long)]
     skip: bool,
 }
 
@@ -35,13 +28,6 @@ impl CatchUpArgs {
         if self.skip {
             let status: ApiResponse<CatchUp> = client.request(Method::DELETE, PATH, None).await?;
             return output.print(&status, || accepted(&status) + "the node serves the keys that it has");
-        }
-        if let Some(from) = &self.from {
-            let listed = target.client_for(from)?.get::<StoreKeys>("/api/v1/kv").await.context("--from")?;
-            for keys in listed.keys.chunks(KEYS_PER_REQUEST) {
-                let body = serde_json::json!({ "keys": keys }).to_string();
-                client.request::<CatchUp>(Method::POST, PATH, Some(body)).await?;
-            }
         }
 
         let mut shown = Vec::new();

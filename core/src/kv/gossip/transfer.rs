@@ -4,7 +4,7 @@
 //!
 //! - **Catching up.** A node requests summaries until it finds a *source*, a member that has the scope's type and has
 //!   caught up itself. It pulls that member's keys in order, and resumes with another source after a failure. If there
-//!   is no source, it merges the copies of all members, including those of older releases.
+//!   is no source, it merges the copies of all members. It does not finish while a member without pages is alive.
 //! - **Repair.** If comparisons by packet fail, the node exchanges the keys that differ with one member.
 //! - **Leaving.** A node delays its leave until a remaining member has its keys.
 //! - **Rounds.** A node exchanges the keys that differ with every member, before an export and to change the roster.
@@ -22,13 +22,13 @@ mod doubts;
 mod exchange;
 mod failures;
 mod message;
-mod older;
 mod pages;
 mod pass;
 mod replica;
 mod review;
 mod round;
 mod status;
+mod too_old;
 mod visit;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -41,18 +41,17 @@ use self::doubts::DoubtExchange;
 use self::failures::Failures;
 pub use self::message::{Coverage, Envelope, Request, Response, TransferError, is_transfer};
 use self::message::{MAX_SCOPES, Page, Standing, Summary};
-use self::older::OlderFetch;
 use self::replica::{Replica, View};
 use self::review::Review;
 pub use self::review::{Purpose, Reviewed};
 pub use self::status::ScopeStatus;
+use super::GossipStore;
 use super::durability::Disk;
 use super::state::peers::Peer;
-use super::{GossipStore, Output};
 use crate::clock::Now;
 use crate::cold::CollectMap as _;
 use crate::kv::codec::Scope;
-use crate::wire::compact::{Compact, CompactMessage, MAGIC, Outbound, SAVE};
+use crate::wire::compact::{Compact, CompactMessage, MAGIC, SAVE};
 use crate::wire::{NodeName, node_checksum};
 
 /// Maximum concurrent requests for summaries. More than one, so that a dead member does not delay the start.
@@ -74,8 +73,8 @@ pub struct Outgoing {
     pub id: u64,
     /// The member to connect to.
     pub to: NodeName,
-    /// The message, or `None` for a push/pull with an older member.
-    pub message: Option<Envelope<Request>>,
+    /// The message.
+    pub message: Envelope<Request>,
 }
 
 /// A request for summaries that awaits its response.
@@ -93,7 +92,7 @@ struct Requests {
 }
 
 impl Requests {
-    fn push(&mut self, to: &NodeName, message: Option<Envelope<Request>>) -> u64 {
+    fn push(&mut self, to: &NodeName, message: Envelope<Request>) -> u64 {
         self.last_id += 1;
         self.queue.push_back(Outgoing { id: self.last_id, to: to.clone(), message });
         self.last_id
@@ -115,7 +114,6 @@ pub struct Transfers {
     live: BTreeSet<u32>,
     replicas: BTreeMap<Scope, Replica>,
     questions: BTreeMap<u64, Question>,
-    older: Option<OlderFetch>,
     disk: Option<Disk>,
     doubts: DoubtExchange,
     review: Review,
@@ -142,7 +140,6 @@ impl Transfers {
             live: BTreeSet::new(),
             replicas: BTreeMap::new(),
             questions: BTreeMap::new(),
-            older: None,
             disk: None,
             doubts: DoubtExchange::default(),
             review: Review::default(),
@@ -170,7 +167,6 @@ impl Transfers {
         self.has_input = true;
         self.questions.clear();
         self.review.restart();
-        self.older.take_if(|fetch| fetch.request.is_some());
         for replica in self.replicas.values_mut() {
             replica.interrupt_pass();
             replica.exchange.delivery = None;
@@ -204,16 +200,7 @@ impl Transfers {
         (!was_waiting).then(|| self.accept_doubts(now, store))
     }
 
-    /// Requests these keys by name from the older member that this node is catching up from, if there is one.
-    pub fn fetch_by_name(&mut self, now: Now, store: &GossipStore, keys: Vec<String>) {
-        self.has_input = true;
-        if let Some(fetch) = &mut self.older {
-            fetch.add_names(now.mono, store, keys);
-        }
-    }
-
-    /// Handles a user message if it is a request for the disk or an older member's reply. Otherwise returns `false`,
-    /// and the store must handle it.
+    /// Handles a user message if it is a request for the disk. Otherwise returns `false`, and the store must handle it.
     pub fn intercept(&mut self, now: Now, store: &mut GossipStore, message: &Bytes) -> bool {
         if message.starts_with(&[MAGIC, SAVE])
             && let Ok(Compact { from, body: CompactMessage::Save { id, pairs } }) = Compact::decode(message.clone())
@@ -221,12 +208,7 @@ impl Transfers {
             self.save_for_peer(now, store, from, id, pairs);
             return true;
         }
-
-        let Some(fetch) = &mut self.older else { return false };
-        let Ok(Compact { from, body }) = Compact::decode(message.clone()) else { return false };
-        let is_reply = from == fetch.peer && fetch.handle(now, store, body);
-        self.has_input |= is_reply;
-        is_reply
+        false
     }
 
     /// Answers a peer's request, whose pairs have been merged.
@@ -269,8 +251,7 @@ impl Transfers {
         response
     }
 
-    /// Handles the outcome of a request, after its pairs have been merged. The response to a push/pull has a default
-    /// header.
+    /// Handles the outcome of a request, after its pairs have been merged.
     pub fn completed(
         &mut self,
         now: Now,
@@ -289,13 +270,6 @@ impl Transfers {
         }
 
         let now = now.mono;
-        if let Some(mut fetch) = self.older.take_if(|fetch| fetch.request == Some(id)) {
-            let peer = fetch.peer.clone();
-            let result = result.map(|response| fetch.state_merged(now, store, response.pairs));
-            self.older = result.is_ok().then_some(fetch);
-            return self.record(now, store, &peer, result);
-        }
-
         for replica in self.replicas.values_mut() {
             replica.exchange.delivery.take_if(|delivery| delivery.request == Some(id));
             let Some(pass) = replica.pass.as_ref().filter(|pass| pass.request == Some(id)) else { continue };
@@ -330,7 +304,6 @@ impl Transfers {
         self.follow_loads(now, store);
         self.begin_repairs(now.mono, store);
         if self.joined {
-            self.continue_older(now, store);
             self.decide(now, store);
             store.is_loading = self.replicas.values().any(|replica| replica.saved.is_loading());
             self.continue_passes(now.mono, store);
@@ -371,7 +344,7 @@ impl Transfers {
     #[must_use]
     pub fn status(&self, now: Now, store: &GossipStore) -> BTreeMap<Scope, ScopeStatus> {
         let view = View { now, store, failures: &self.failures, awaits_summaries: !self.questions.is_empty() };
-        let status = |replica: &Replica| (replica.scope.clone(), replica.status(view, self.older.as_ref()));
+        let status = |replica: &Replica| (replica.scope.clone(), replica.status(view));
         self.replicas.values().map(status).collect_map()
     }
 
@@ -442,7 +415,6 @@ impl Transfers {
         self.live = self.peers.iter().map(Peer::node).chain([own_node(&self.name, self.disk.as_ref())]).collect();
         self.failures.retain(&self.peers);
         self.questions.retain(|_, question| store.peer(&question.peer).is_some_and(|peer| peer.pages));
-        self.older.take_if(|fetch| store.peer(&fetch.peer).is_none_or(|peer| peer.pages));
         self.replicas.values_mut().for_each(|replica| replica.peers_changed(&self.peers));
     }
 
@@ -455,19 +427,6 @@ impl Transfers {
         }
         if let Some(peer) = store.fallback.transfer_with.take().filter(|peer| store.peer(peer).is_some()) {
             self.replicas.values_mut().for_each(|replica| replica.request_repair(&peer));
-        }
-    }
-
-    fn continue_older(&mut self, now: Now, store: &mut GossipStore) {
-        let Some(fetch) = &mut self.older else { return };
-        self.replicas.values_mut().for_each(|replica| replica.follow_older(now, store, fetch));
-
-        let needs_keys = |replica: &Replica| replica.standing != Standing::Source && replica.too_large.is_none();
-        if fetch.is_done() || !fetch.scopes.iter().filter_map(|scope| self.replicas.get(scope)).any(needs_keys) {
-            self.older = None;
-        } else if let Some(body) = fetch.next_message(now.mono, store) {
-            let bytes = Compact { from: self.name.clone(), body }.encode();
-            store.contents.lock().outputs.push_back(Output::Send(Outbound::ToMember { to: fetch.peer.clone(), bytes }));
         }
     }
 
@@ -487,8 +446,7 @@ impl Transfers {
             let mut needs = replica.decide(view);
             let partner = replica.exchange.next_peer(view);
             needs.summaries.extend(partner.filter(|peer| !needs.summaries.contains(peer)));
-            is_busy |=
-                replica.is_busy() || !needs.summaries.is_empty() || needs.pass.is_some() || needs.older.is_some();
+            is_busy |= replica.is_busy() || !needs.summaries.is_empty() || needs.pass.is_some();
 
             for peer in needs.summaries.into_iter().filter(|peer| is_allowed(peer) && !is_asked(peer)) {
                 if questions.contains_key(&peer) || self.questions.len() + questions.len() < MAX_QUESTIONS {
@@ -504,10 +462,6 @@ impl Transfers {
                 Some(_) => replica.progress_at = now.mono,
                 None => {}
             }
-            if let Some(peer) = needs.older.filter(|peer| self.older.is_none() && is_allowed(peer)) {
-                let id = self.requests.push(&peer, None);
-                self.older = Some(OlderFetch::new(now.mono, store, peer, id));
-            }
         }
 
         for (peer, scopes) in questions {
@@ -515,7 +469,7 @@ impl Transfers {
             for scopes in scopes.chunks(MAX_SCOPES) {
                 let header =
                     Request { to: peer.to_string(), scopes: scopes.to_vec(), doubts_digest, ..Request::default() };
-                let id = self.requests.push(&peer, Some(Envelope { header, pairs: Bytes::new() }));
+                let id = self.requests.push(&peer, Envelope { header, pairs: Bytes::new() });
                 self.questions.insert(id, Question { peer: peer.clone(), scopes: scopes.to_vec() });
             }
         }
@@ -527,7 +481,7 @@ impl Transfers {
             if let Some(pass) = &mut replica.pass
                 && let Some(request) = pass.next_request(now, store, &replica.scope)
             {
-                pass.request = Some(self.requests.push(&pass.peer, Some(request)));
+                pass.request = Some(self.requests.push(&pass.peer, request));
             }
         }
     }

@@ -23,8 +23,6 @@ pub(crate) struct Evidence<'a> {
     pub(crate) is_passed_on: bool,
     /// Whether a response is still expected.
     pub(crate) has_silent: bool,
-    /// Whether a member of a release without disks is alive. It counts as caught up.
-    pub(crate) has_older: bool,
     /// Whether an operator has ended the wait.
     pub(crate) is_forced: bool,
 }
@@ -78,7 +76,7 @@ impl Evidence<'_> {
     }
 
     pub(crate) fn has_source(&self) -> bool {
-        self.has_older || self.peers.iter().any(|peer| peer.is_source)
+        self.peers.iter().any(|peer| peer.is_source)
     }
 
     fn judge_unforced(&self, record: &Record) -> Verdict {

@@ -16,8 +16,6 @@ pub(crate) enum Source {
     Join,
     /// A page of a transfer.
     Page,
-    /// A response of an older member from which this node catches up.
-    Fetch,
     Disk {
         /// Whether the store's limits are lower than those under which the row was written.
         has_lower_limits: bool,
@@ -28,7 +26,7 @@ impl Source {
     pub(super) const fn origin(self) -> Origin {
         match self {
             Self::Broadcast | Self::Repair | Self::PushPull => Origin::PEER,
-            Self::Join | Self::Page | Self::Fetch => Origin::PEER.quiet(),
+            Self::Join | Self::Page => Origin::PEER.quiet(),
             Self::Disk { has_lower_limits } => Origin { is_trusted: !has_lower_limits, ..Origin::PEER.quiet() },
         }
     }
@@ -36,7 +34,7 @@ impl Source {
     pub(super) const fn way(self) -> MessageWay {
         match self {
             Self::Broadcast => MessageWay::Broadcast,
-            Self::Repair | Self::Fetch => MessageWay::Repair,
+            Self::Repair => MessageWay::Repair,
             Self::PushPull | Self::Join | Self::Page | Self::Disk { .. } => MessageWay::PushPull,
         }
     }

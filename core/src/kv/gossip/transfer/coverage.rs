@@ -3,11 +3,10 @@
 use bytes::Bytes;
 
 use super::Outgoing;
-use super::message::{Coverage, Envelope, Request, Response};
+use super::message::{Coverage, Envelope, Request};
 use crate::kv::Codecs;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::{Contents, Peer};
-use crate::kv::pair::{KeyValuePair, read_state};
 
 impl Coverage {
     /// Describes the types that this node has for the keys under `prefix`.
@@ -16,8 +15,8 @@ impl Coverage {
         Self { prefix: prefix.to_owned(), scopes: Scope::of_prefix(codecs, prefix) }
     }
 
-    /// Returns the request for a member, which also pulls its record of doubt. An older member can only respond with
-    /// its state, up to 20 MiB.
+    /// Returns the request for a member, which responds with [`Response::uncovered`](super::Response::uncovered) and
+    /// its record of doubt.
     #[must_use]
     pub fn request(&self, peer: &Peer) -> Outgoing {
         let header = Request {
@@ -26,16 +25,7 @@ impl Coverage {
             doubts_digest: Some(0),
             ..Request::default()
         };
-        Outgoing { id: 0, to: peer.name.clone(), message: peer.pages.then(|| Envelope { header, pairs: Bytes::new() }) }
-    }
-
-    /// Returns a key that the responder holds and this node has no type for. `rings` are the codec ids of rings.
-    #[must_use]
-    pub fn uncovered(&self, response: Envelope<Response>, rings: &[&str]) -> Option<String> {
-        let is_value = |pair: &KeyValuePair| !Scope::is_internal(&pair.codec) && !rings.contains(&pair.codec.as_str());
-        let mut values = read_state(response.pairs, usize::MAX).flatten().filter(is_value);
-        let in_state = values.find(|pair| !pair.deleted && self.omits(&pair.key, &pair.codec));
-        response.header.uncovered.or(in_state.map(|pair| pair.key))
+        Outgoing { id: 0, to: peer.name.clone(), message: Envelope { header, pairs: Bytes::new() } }
     }
 
     /// Returns the first local, live value that this coverage omits.

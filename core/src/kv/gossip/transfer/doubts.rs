@@ -99,7 +99,7 @@ impl Transfers {
         for peer in std::mem::take(&mut exchange.behind) {
             let doubts = Some(state.doubts.record.clone());
             let header = Request { to: peer.to_string(), doubts, ..Request::default() };
-            self.requests.push(&peer, Some(Envelope { header, pairs: Bytes::new() }));
+            self.requests.push(&peer, Envelope { header, pairs: Bytes::new() });
             exchange.paused_until = Some(now + PUSH_INTERVAL);
         }
     }

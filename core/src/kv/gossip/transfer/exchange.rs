@@ -208,7 +208,7 @@ impl Transfers {
                 });
                 let header = Request { to: delivery.peer.to_string(), delivered, ..Request::default() };
                 let request = Envelope { header, pairs: Bytes::new() };
-                delivery.request = Some(self.requests.push(&delivery.peer, Some(request)));
+                delivery.request = Some(self.requests.push(&delivery.peer, request));
             }
         }
     }

@@ -193,7 +193,7 @@ pub struct Response {
     pub is_saved: bool,
     /// A live key that the request's [`Coverage`] omits.
     #[prost(string, optional, tag = "15")]
-    pub(super) uncovered: Option<String>,
+    pub uncovered: Option<String>,
 }
 
 /// How complete a node's copy of a scope is.
@@ -228,7 +228,7 @@ pub(super) struct Summary {
     /// The node's `max_bytes`.
     #[prost(uint64, tag = "6")]
     pub(super) max_bytes: u64,
-    /// Identifies the node's process. `None` before release 0.1.5.
+    /// Identifies the node's process.
     #[prost(fixed64, optional, tag = "7")]
     pub(super) process: Option<u64>,
 }

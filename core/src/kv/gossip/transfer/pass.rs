@@ -162,9 +162,9 @@ impl Pass {
     }
 
     /// Returns `true` if the pass has covered the copy that the summary describes. Deleted keys may expire meanwhile,
-    /// so the number of keys decides only for a release that does not identify its process.
+    /// so their number proves nothing.
     pub(super) const fn covers_summary(&self) -> bool {
-        !self.peer_has_restarted && (self.summary.process.is_some() || self.position.keys >= self.summary.keys)
+        !self.peer_has_restarted
     }
 
     /// Returns `true` if this node dropped keys that the peer's higher limits allow. With equal limits, the whole

@@ -7,7 +7,7 @@ mod leave;
 mod repair;
 mod roster;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use self::roster::Check;
@@ -15,6 +15,7 @@ use super::exchange::Exchange;
 use super::failures::Failures;
 use super::message::{Page, Standing, Summary};
 use super::pass::{Direction, Lineages, Pass, Position};
+use super::too_old::TooOld;
 use crate::clock::Now;
 use crate::cold::ColdSort as _;
 use crate::kv::codec::Scope;
@@ -37,8 +38,6 @@ pub(super) struct Needs {
     /// The peers whose summaries to request, preferred ones first.
     pub(super) summaries: Vec<NodeName>,
     pub(super) pass: Option<Pass>,
-    /// An older member to fetch from.
-    pub(super) older: Option<NodeName>,
 }
 
 /// The inputs of a decision.
@@ -55,10 +54,6 @@ impl<'a> View<'a> {
     /// Iterates over the peers that transfer pages, preferred ones first.
     pub(super) fn peers(self) -> impl Iterator<Item = &'a NodeName> {
         self.store.peers.iter().filter(|peer| peer.pages).map(|peer| &peer.name)
-    }
-
-    pub(super) fn has_older(self) -> bool {
-        self.store.peers.iter().any(|peer| !peer.pages)
     }
 
     pub(super) fn failed_attempts(self, peer: &NodeName) -> u32 {
@@ -118,8 +113,7 @@ pub(super) fn by_name(peer: &Peer) -> Participant {
 #[derive(Debug)]
 pub(super) struct Expected {
     pub(super) peer: NodeName,
-    /// Unknown for an older member.
-    pub(super) keys: Option<u64>,
+    pub(super) keys: u64,
     /// When the member had them, in milliseconds since the Unix epoch.
     unix_millis: i64,
     /// The store's count of invalid values at that time.
@@ -160,8 +154,7 @@ pub(super) struct Replica {
     pub(super) saved: Saved,
     pub(super) exchange: Exchange,
     pub(super) copies: BTreeMap<NodeName, PeerCopy>,
-    /// The older members that had no key of the scope.
-    searched: BTreeSet<NodeName>,
+    pub(super) too_old: TooOld,
     repair_with: Option<NodeName>,
     next_repair: Instant,
     repairs: Repeats,
@@ -190,7 +183,7 @@ impl Replica {
             saved: Saved::default(),
             exchange: Exchange::default(),
             copies: BTreeMap::new(),
-            searched: BTreeSet::new(),
+            too_old: TooOld::default(),
             repair_with: None,
             next_repair: now,
             repairs: Repeats::default(),
@@ -209,6 +202,7 @@ impl Replica {
 
     /// Updates the standing, and returns the next transfers.
     pub(super) fn decide(&mut self, view: View<'_>) -> Needs {
+        self.await_too_old(view);
         if self.pass.is_some() || self.too_large.is_some() {
             Needs::default()
         } else if self.is_offloading {
@@ -243,16 +237,15 @@ impl Replica {
 
     /// Forgets the expected keys if as many have arrived by now.
     pub(super) fn check_expected(&mut self, store: &GossipStore) {
-        let has_arrived = |expected: &mut Expected| {
-            expected.keys.is_some_and(|keys| store.sender().keys_as_of(&self.scope, expected.unix_millis) >= keys)
-        };
+        let has_arrived =
+            |expected: &mut Expected| store.sender().keys_as_of(&self.scope, expected.unix_millis) >= expected.keys;
         if self.standing != Standing::CatchingUp {
             self.expected.take_if(has_arrived);
         }
     }
 
     /// Records that `peer` has keys that this node lacks, unless another member had more.
-    fn expect(&mut self, now: Now, store: &GossipStore, peer: &NodeName, keys: Option<u64>) {
+    fn expect(&mut self, now: Now, store: &GossipStore, peer: &NodeName, keys: u64) {
         if self.expected.as_ref().is_none_or(|expected| expected.keys < keys) {
             let invalid_values = store.stats.invalid_value;
             self.expected = Some(Expected { peer: peer.clone(), keys, unix_millis: now.unix_millis(), invalid_values });
@@ -311,7 +304,7 @@ impl Replica {
     pub(super) fn begin_pass(&mut self, now: Now, store: &GossipStore, mut pass: Pass) {
         pass.is_retry = self.expected.is_some();
         if self.standing == Standing::CatchingUp {
-            self.expect(now, store, &pass.peer, Some(pass.summary.keys));
+            self.expect(now, store, &pass.peer, pass.summary.keys);
         }
         if pass.is_resumable() {
             pass.position = std::mem::take(&mut self.resume);
@@ -348,7 +341,7 @@ impl Replica {
         // A first pass covers its summary even if deleted keys expire meanwhile. Before a retry, the peer may have
         // restarted with fewer keys.
         self.expected.take_if(|expected| {
-            expected.keys.is_some_and(|keys| !pass.is_retry || keys <= pass.position.keys)
+            (!pass.is_retry || expected.keys <= pass.position.keys)
                 && pass.direction == Direction::Pull
                 && expected.invalid_values == store.stats.invalid_value
         });
@@ -367,6 +360,7 @@ impl Replica {
         let is_gone = |name: &NodeName| paged.iter().all(|peer| peer.name != *name);
         retain_peers(&mut self.copies, &paged);
         self.repairs.retain(&paged);
+        self.too_old.peers_changed(peers);
         self.repair_with.take_if(|peer| is_gone(peer));
         if self.pass.as_ref().is_some_and(|pass| is_gone(&pass.peer)) {
             self.interrupt_pass();

@@ -63,12 +63,13 @@ impl Round {
         self.visits.values().filter(|visit| visit.error.is_none()).map(|visit| &visit.peer)
     }
 
-    /// Returns a live peer whose keys this node may lack.
+    /// Returns a live peer whose keys this node may lack. One without pages comes first.
     pub(super) fn unreached(&self, store: &GossipStore) -> Option<Unreached> {
-        store.peers.iter().find_map(|peer| {
+        let unreached = store.peers.iter().filter_map(|peer| {
             let cause = self.visits.get(&peer.name)?.error.clone()?;
-            Some(Unreached { peer: peer.name.clone(), cause })
-        })
+            Some(Unreached { peer: peer.name.clone(), cause, is_too_old: !peer.pages })
+        });
+        unreached.min_by_key(|unreached| !unreached.is_too_old)
     }
 }
 
@@ -76,6 +77,8 @@ impl Round {
 pub(super) struct Unreached {
     pub(super) peer: NodeName,
     pub(super) cause: String,
+    /// Whether the peer has no pages, so that another attempt cannot help.
+    pub(super) is_too_old: bool,
 }
 
 impl Transfers {
@@ -106,7 +109,7 @@ impl Transfers {
             }
         }
         for (name, visit) in round.visits.iter_mut().filter(|(_, visit)| !visit.is_done()) {
-            visit.proceed(now.mono, store, |message| self.requests.push(name, Some(message)));
+            visit.proceed(now.mono, store, |message| self.requests.push(name, message));
         }
     }
 

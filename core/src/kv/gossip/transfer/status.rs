@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::message::Standing;
-use super::older::OlderFetch;
-use super::replica::{Replica, View};
+use super::replica::{Expected, Replica, View};
+use super::too_old::{self, without_pages};
 use crate::plural::count;
 
 /// How long catching up may make no progress before operations fail instead of waiting.
@@ -34,16 +34,18 @@ pub struct ScopeStatus {
 }
 
 impl Replica {
-    pub(super) fn status(&self, view: View<'_>, older: Option<&OlderFetch>) -> ScopeStatus {
+    pub(super) fn status(&self, view: View<'_>) -> ScopeStatus {
         if self.standing != Standing::CatchingUp {
-            let delays_leave = self.is_offloading.then(|| self.leave_risk());
-            let incomplete = self.doubt(view);
+            let delays_leave = self.is_offloading.then(|| self.leave_risk(view));
+            let incomplete = self.incompleteness(view);
             return ScopeStatus { incomplete, delays_leave, is_shared: self.is_shared, ..ScopeStatus::default() };
         }
-        let is_stalled =
-            self.too_large.is_some() || self.saved.is_stuck() || view.now.mono >= self.progress_at + STALL_TIMEOUT;
+        let is_stalled = self.too_old.awaited.is_some()
+            || self.too_large.is_some()
+            || self.saved.is_stuck()
+            || view.now.mono >= self.progress_at + STALL_TIMEOUT;
         ScopeStatus {
-            progress: Some(format!("{:?}: {}", self.scope.name, self.progress(older))),
+            progress: Some(format!("{:?}: {}", self.scope.name, self.progress())),
             blocks_readiness: self.is_initial
                 || self.saved.is_pending()
                 || self.saved.has_loaded
@@ -51,12 +53,12 @@ impl Replica {
                 || is_stalled
                 || self.expected.is_some(),
             is_far_behind: is_stalled || view.now.mono >= self.created + BRIEF_WAIT,
-            stalled: is_stalled.then(|| self.stall(view, older)),
+            stalled: is_stalled.then(|| self.stall(view)),
             ..ScopeStatus::default()
         }
     }
 
-    fn progress(&self, older: Option<&OlderFetch>) -> String {
+    fn progress(&self) -> String {
         if let Some(pass) = &self.pass {
             let total = pass.summary.keys.max(pass.position.keys);
             return format!("{} of {} from {}", pass.position.keys, count(total, "key"), pass.peer);
@@ -67,19 +69,20 @@ impl Replica {
         if let Some(peer) = self.unloaded_peer() {
             return format!("waiting for {peer} to load its disk");
         }
-        if let Some(fetch) = older {
-            let left = fetch.missing.as_ref().map(|missing| format!(", {} left", count(missing.len(), "key")));
-            return format!("fetching from {}, which runs an older release{}", fetch.peer, left.unwrap_or_default());
+        if let Some(peer) = &self.too_old.awaited {
+            return format!("waiting for {peer}, which is too old to transfer its keys");
         }
-        match self.expected.as_ref().and_then(|expected| expected.keys) {
-            Some(keys) => format!("interrupted at {} of {}", self.resume.keys, count(keys, "key")),
+        match &self.expected {
+            Some(expected) => format!("interrupted at {} of {}", self.resume.keys, count(expected.keys, "key")),
             None => "looking for a member that has the keys".to_owned(),
         }
     }
 
-    fn stall(&self, view: View<'_>, older: Option<&OlderFetch>) -> String {
+    fn stall(&self, view: View<'_>) -> String {
         let config = &view.store.config;
-        let cause = if let Some(peer) = &self.too_large {
+        let cause = if let Some(peer) = &self.too_old.awaited {
+            too_old::describe(peer)
+        } else if let Some(peer) = &self.too_large {
             format!(
                 "the keys of {peer} exceed this node's memberlist.max_keys ({}) or memberlist.max_bytes ({} bytes). \
                  Raise the limits and restart this node",
@@ -89,17 +92,6 @@ impl Replica {
             cause
         } else if let Some(peer) = self.unloaded_peer() {
             format!("{peer} has not loaded its disk. See the problems of that member")
-        } else if let Some(OlderFetch { peer, request: None, .. }) = older {
-            match view.store.peer(peer).is_some_and(|peer| peer.compact) {
-                true => format!(
-                    "{peer} runs an older release, whose repair has not delivered all keys. Restart no other node. \
-                     Run `annulus kv catch-up --from URL` against this node, with the URL of the HTTP API of {peer}"
-                ),
-                false => format!(
-                    "{peer} runs an older release without memberlist.compact_gossip, so this node cannot check that \
-                     it has all keys. Compare `annulus kv list` on both nodes"
-                ),
-            }
         } else if let Some((peer, failure)) = view.failures.oldest() {
             format!("requests to {peer} fail: {}. Allow TCP connections to its gossip port", failure.error)
         } else {
@@ -112,22 +104,17 @@ impl Replica {
         )
     }
 
-    fn doubt(&self, view: View<'_>) -> Option<String> {
-        let cause = match &self.expected {
-            Some(expected) => {
-                let keys = expected.keys.map_or_else(|| "keys".to_owned(), |keys| count(keys, "key"));
-                format!(
-                    "{} had {keys}, but it stopped before all had arrived, or this node cannot decode some",
-                    expected.peer
-                )
-            }
-            None => {
-                let peer = self.unreachable.as_ref()?;
-                format!(
-                    "no reachable member had caught up, and requests to {peer} fail: {}",
-                    view.failures.of(peer)?.error
-                )
-            }
+    fn incompleteness(&self, view: View<'_>) -> Option<String> {
+        let cause = if let Some(peer) = self.too_old.find(&view.store.peers) {
+            too_old::describe(peer)
+        } else if let Some(Expected { peer, keys, .. }) = &self.expected {
+            let keys = count(*keys, "key");
+            format!("{peer} had {keys}, but it stopped before all had arrived, or this node cannot decode some")
+        } else if let Some(peer) = &self.too_old.missed {
+            format!("{peer} was too old to transfer its keys, and no other member had caught up when it stopped")
+        } else {
+            let peer = self.unreachable.as_ref()?;
+            format!("no reachable member had caught up, and requests to {peer} fail: {}", view.failures.of(peer)?.error)
         };
         Some(format!(
             "keys under {:?} may be missing on this node: {cause}. To accept the keys as they are, run \
@@ -136,10 +123,12 @@ impl Replica {
         ))
     }
 
-    fn leave_risk(&self) -> String {
+    fn leave_risk(&self, view: View<'_>) -> String {
         let cause = match self.awaited() {
             Some(peer) => format!("{peer} had not received all of them"),
-            None => "no member confirmed that it has all of them".to_owned(),
+            None => without_pages(&view.store.peers)
+                .next()
+                .map_or_else(|| "no member confirmed that it has all of them".to_owned(), too_old::describe),
         };
         format!("keys under {:?} may be lost, because {cause}", self.scope.name)
     }

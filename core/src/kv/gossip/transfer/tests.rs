@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod fleet;
+mod too_old;
 
 use proptest::prelude::*;
 
@@ -8,7 +9,7 @@ use self::fleet::{Fleet, Member, PREFIX, TICK};
 use super::message::{MAX_PAGE_KEYS, PageRequest};
 use super::status::STALL_TIMEOUT;
 use super::*;
-use crate::kv::{LwwMap, Value};
+use crate::kv::LwwMap;
 use crate::test_support::seeds::seeds;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -232,14 +233,15 @@ fn a_leave_offloads_keys_that_both_sides_have_changed() {
     assert!(fleet.members[0].store.local_state() == fleet.members[1].store.local_state());
 }
 
-/// Returns the refusal of an export by member 0. Before each tick, member 1 gets a new key and is passed to `disturb`.
-fn export_beside(fleet: &mut Fleet, disturb: impl Fn(&mut Member, usize)) -> Option<String> {
-    fleet.members[0].transfers.order_review(1, Purpose::Export);
+/// Returns the refusal of an export by member `at`. Before each tick, member 1 gets a new key and is passed to
+/// `disturb`.
+fn export_beside(fleet: &mut Fleet, at: usize, disturb: impl Fn(&mut Member, usize)) -> Option<String> {
+    fleet.members[at].transfers.order_review(1, Purpose::Export);
     let reviewed = (0..KEYS / 2).find_map(|tick| {
         fleet.fill(1, &format!("app/new{tick}"), 1, 1);
         disturb(&mut fleet.members[1], tick);
         fleet.pass(TICK);
-        fleet.members[0].transfers.poll_reviewed()
+        fleet.members[at].transfers.poll_reviewed()
     });
     reviewed.unwrap().refusal
 }
@@ -256,7 +258,7 @@ fn an_export_succeeds_while_the_deleted_keys_of_a_member_expire() {
     let expire = |member: &mut Member, tick: usize| {
         keys.iter().rev().skip(2 * tick).take(2).for_each(|key| member.store.purge(key));
     };
-    assert_eq!(export_beside(&mut fleet, expire), None);
+    assert_eq!(export_beside(&mut fleet, 0, expire), None);
 }
 
 #[test]
@@ -279,7 +281,7 @@ fn only_a_rejection_in_a_page_makes_a_transfer_incomplete() {
 fn an_export_fails_while_a_member_keeps_restarting_even_with_as_many_keys() {
     let mut fleet = sources(1, 3);
     fleet.pass(10 * SECOND);
-    let refusal = export_beside(&mut fleet, |member, _| member.transfers.started += 1);
+    let refusal = export_beside(&mut fleet, 0, |member, _| member.transfers.started += 1);
     assert!(refusal.unwrap().contains("may have restarted"));
 }
 
@@ -321,18 +323,6 @@ fn a_quick_restart_of_the_only_source_does_not_hide_the_loss() {
 }
 
 #[test]
-fn keys_that_an_older_member_has_no_type_for_do_not_stall_the_fetch() {
-    let mut fleet = Fleet::new(1);
-    fleet.add_older(&["other/"]);
-    fleet.fill(0, "other/", 100, 40_000);
-    fleet.pass(2 * SECOND);
-    let member = fleet.add();
-    fleet.fill(member, PREFIX, 4000, 1);
-    fleet.catch_up(member);
-    assert_eq!(fleet.status(member), ScopeStatus::default());
-}
-
-#[test]
 fn a_member_behind_a_firewall_repairs_in_both_directions() {
     let mut fleet = Fleet::new(1);
     for _ in 0..2 {
@@ -363,63 +353,6 @@ fn idle_traffic_beside_a_member_with_other_types_does_not_depend_on_the_keys() {
         fleet.pass(600 * SECOND);
         assert!(fleet.traffic < 2000, "{} bytes with {keys} keys", fleet.traffic);
     }
-}
-
-#[test]
-fn an_older_member_without_the_type_does_not_end_the_wait() {
-    let mut fleet = Fleet::new(1);
-    for _ in 0..20 {
-        fleet.add_older(&["other/"]);
-    }
-    let source = fleet.add_older(&[PREFIX]);
-    fleet.fill(source, PREFIX, KEYS, 20);
-    let member = fleet.add();
-    fleet.catch_up(member);
-    assert_eq!(fleet.keys(member).len(), KEYS);
-}
-
-#[test]
-fn an_older_member_delivers_what_its_push_pull_leaves_out() {
-    for compares in [false, true] {
-        let mut fleet = Fleet::new(1);
-        fleet.compares = compares;
-        fleet.add_older(&[PREFIX, "other/"]);
-        fleet.fill(0, PREFIX, 150, 40_000);
-        // The new member cannot compute the digests of these keys, because it lacks their type and they have tombstones.
-        let mut map = LwwMap::new();
-        map.insert(fleet.now, "kept", String::new());
-        map.insert(fleet.now, "removed", String::new());
-        map.remove(fleet.now, "removed");
-        for key in ["other/a", "other/b", "other/c"] {
-            fleet.members[0].store.join(fleet.now, key, &Value::new(map.clone())).unwrap();
-        }
-        fleet.pass(2 * SECOND);
-
-        let member = fleet.add();
-        fleet.catch_up(member);
-        assert_eq!(fleet.keys(member).len(), 150);
-        assert_eq!(fleet.status(member), ScopeStatus::default());
-    }
-}
-
-#[test]
-fn keys_beyond_the_sketch_of_an_older_member_are_fetched_by_name() {
-    let mut fleet = Fleet::new(1);
-    fleet.add_older(&[PREFIX]);
-    fleet.fill(0, PREFIX, 6000, 1500);
-    fleet.pass(3 * SECOND);
-    let member = fleet.add();
-    fleet.until(|fleet| fleet.status(member).stalled.is_some());
-    assert!(fleet.status(member).stalled.unwrap().contains("annulus kv catch-up --from URL"));
-
-    let before = fleet.members[0].store.stats().changed;
-    let mut names = fleet.keys(0);
-    names.insert(0, "app/purged meanwhile".to_owned());
-    let stalled = &mut fleet.members[member];
-    stalled.transfers.fetch_by_name(fleet.now, &stalled.store, names);
-    fleet.catch_up(member);
-    assert!(fleet.keys(member) == fleet.keys(0));
-    assert_eq!(fleet.members[0].store.stats().changed, before, "a request by name writes nothing");
 }
 
 proptest! {

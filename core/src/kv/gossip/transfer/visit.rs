@@ -11,7 +11,8 @@ use bytes::Bytes;
 use super::failures::RETRY_BACKOFF;
 use super::message::{Delivered, Envelope, MAX_SCOPES, Request, Response};
 use super::pass::{Direction, Lineages, Pass};
-use super::replica::{MAX_ATTEMPTS, Replica, by_name};
+use super::replica::{MAX_ATTEMPTS, Replica};
+use super::too_old;
 use crate::clock::Now;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
@@ -99,10 +100,8 @@ impl Visit {
             attendance: BTreeMap::new(),
             error: None,
         };
-        // A release without pages cannot take part, and counts while it is alive.
         if !peer.pages {
-            let attendance = Attendance { participant: by_name(peer), is_unchecked: false, has_saved: false };
-            visit.attendance.extend(visit.remaining.drain(..).map(|scope| (scope, attendance.clone())));
+            visit.fail(too_old::describe(&peer.name));
         }
         visit
     }

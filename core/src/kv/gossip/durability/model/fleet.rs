@@ -357,7 +357,6 @@ impl Fleet {
             peers: self.peers(at).map(witness).collect(),
             present: self.peers(at).filter(counts).chain([at]).map(|node| node as u32).collect(),
             has_silent: false,
-            has_older: false,
             is_forced: false,
         };
         evidence.judge(&self.nodes[at].disk.record(at as u64))

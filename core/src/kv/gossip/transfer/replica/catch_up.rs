@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use super::disk::DISK_SUMMARY_LIFETIME;
 use super::{MAX_ATTEMPTS, Needs, PeerCopy, Replica, View};
-use crate::clock::Now;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::transfer::message::Standing;
-use crate::kv::gossip::transfer::older::OlderFetch;
 use crate::kv::gossip::transfer::pass::{Direction, Position};
 use crate::wire::NodeName;
 
@@ -51,16 +49,15 @@ impl Replica {
             needs.pass = self.pass_with(view, Direction::Pull, |copy| !copy.is_pulled());
             return needs;
         }
-        needs.older = self.next_older(view);
         // Failures from before this catch-up do not count.
         let failures = silent.iter().filter_map(|peer| view.failures.of(peer));
         let mut failing_for = failures.map(|failure| view.since(failure.since.max(self.progress_at)));
-        if needs.older.is_some() || failing_for.any(|time| time < UNREACHABLE_AFTER) {
+        if self.too_old.awaited.is_some() || failing_for.any(|time| time < UNREACHABLE_AFTER) {
             return needs;
         }
 
         let has_type = |copy: &PeerCopy| copy.summary.standing() != Standing::Unregistered;
-        let is_checked = silent.is_empty() && (self.copies.values().any(has_type) || !self.searched.is_empty());
+        let is_checked = silent.is_empty() && self.copies.values().any(has_type);
         self.finish(view.store, if is_checked { Standing::Source } else { Standing::Unchecked });
         self.unreachable = silent.first().copied().cloned();
         needs
@@ -78,8 +75,10 @@ impl Replica {
         if pass.as_ref().is_some_and(|pass| view.failed_attempts(&pass.peer) < MAX_ATTEMPTS) {
             return Needs { pass, ..Needs::default() };
         }
-        if keys > 0 || !view.awaits_summaries || view.since(self.progress_at) >= EMPTY_SOURCE_WAIT {
-            self.finish_from_source(view.store);
+        let has_waited = keys > 0 || !view.awaits_summaries || view.since(self.progress_at) >= EMPTY_SOURCE_WAIT;
+        if has_waited && self.too_old.awaited.is_none() {
+            self.too_old.missed = None;
+            self.finish(view.store, Standing::Source);
         }
         Needs::default()
     }
@@ -89,32 +88,19 @@ impl Replica {
         self.copies.iter().find(|(_, copy)| copy.report.unloaded.is_some()).map(|(peer, _)| peer)
     }
 
-    fn next_older(&self, view: View<'_>) -> Option<NodeName> {
-        let unsearched = view.store.peers.iter().filter(|peer| !peer.pages && !self.searched.contains(&peer.name));
-        unsearched.min_by_key(|peer| view.failed_attempts(&peer.name)).map(|peer| peer.name.clone())
-    }
-
-    /// Follows the progress of a fetch from an older member.
-    pub(crate) fn follow_older(&mut self, now: Now, store: &GossipStore, fetch: &OlderFetch) {
-        if self.standing == Standing::Source
-            || self.saved.unloaded().is_some()
-            || fetch.request.is_some()
-            || !fetch.scopes.contains(&self.scope)
-        {
+    /// Starts or ends the wait for the members without pages. A node that started alone waits when it meets one.
+    pub(super) fn await_too_old(&mut self, view: View<'_>) {
+        if self.standing == Standing::Source || self.is_offloading {
             return;
         }
-        self.progress_at = self.progress_at.max(fetch.progress_at);
-        if store.stats.dropped > fetch.dropped {
-            self.resume_catching_up(now.mono);
-            self.too_large = Some(fetch.peer.clone());
-        } else if !fetch.is_done() {
-            self.resume_catching_up(now.mono);
-            self.expect(now, store, &fetch.peer, None);
-        } else if fetch.held.contains(&self.scope) {
-            self.finish_from_source(store);
-        } else {
-            self.expected.take_if(|expected| expected.peer == fetch.peer);
-            self.searched.insert(fetch.peer.clone());
+        if let Some(peer) = self.too_old.find(&view.store.peers) {
+            self.resume_catching_up(view.now.mono);
+            self.too_old.awaited = Some(peer.clone());
+            self.too_old.missed = Some(peer.clone());
+        } else if self.too_old.awaited.take().is_some() {
+            // Start again, because the member may have become the only source with keys.
+            self.copies.clear();
+            self.progress_at = view.now.mono;
         }
     }
 
@@ -125,13 +111,9 @@ impl Replica {
         if !loads_first && (self.standing == Standing::CatchingUp || self.unreachable.is_some()) {
             self.finish(store, Standing::Source);
         }
+        self.too_old.skip(&store.peers);
         self.too_large = None;
         self.expected = None;
-    }
-
-    fn finish_from_source(&mut self, store: &GossipStore) {
-        self.expected.take_if(|expected| expected.keys.is_none());
-        self.finish(store, Standing::Source);
     }
 
     fn finish(&mut self, store: &GossipStore, standing: Standing) {

@@ -116,7 +116,6 @@ impl Replica {
             present: members.chain(writers).collect(),
             is_passed_on: self.is_passed_on(view),
             has_silent: view.peers().any(is_silent),
-            has_older: view.has_older(),
             is_forced: self.saved.is_forced,
         }
     }

@@ -37,7 +37,8 @@ impl Replica {
     /// Returns `true` if this copy has everything that the doubt's node held. Some of its keys are no evidence.
     fn refutes(&self, doubt: &Doubt, state: &State, disk: Option<&Disk>) -> bool {
         let Some(copies) = &doubt.copies else { return false };
-        let is_complete = self.standing != Standing::CatchingUp && self.expected.is_none();
+        let is_complete =
+            self.standing != Standing::CatchingUp && self.expected.is_none() && self.too_old.missed.is_none();
         if !is_complete || doubt.prefix.as_ref() != Some(&self.scope.name) {
             return false;
         }

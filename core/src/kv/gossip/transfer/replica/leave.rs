@@ -6,6 +6,7 @@ use super::{MAX_ATTEMPTS, Needs, PeerCopy, Replica, View};
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::transfer::message::Standing;
 use crate::kv::gossip::transfer::pass::Direction;
+use crate::kv::gossip::transfer::too_old::without_pages;
 use crate::wire::NodeName;
 
 /// Age at which a node that waits to leave requests a peer's summary again.
@@ -35,7 +36,9 @@ impl Replica {
         let awaits_summary = view.peers().any(may_respond) && view.since(self.progress_at) < LEAVING_SUMMARY_TIMEOUT;
         let is_safe = self.copies.values().any(|copy| is_successor(copy) && copy.merged);
         let is_serving = self.served_at.is_some_and(|at| view.since(at) < NEXT_PAGE_TIMEOUT);
-        if is_safe || (self.awaited().is_none() && !awaits_summary && !is_serving) {
+        // A member without pages stays, but cannot confirm that it has the keys.
+        let has_heir = self.awaited().is_some() || without_pages(&view.store.peers).next().is_some();
+        if is_safe || (!has_heir && !awaits_summary && !is_serving) {
             self.is_offloading = self.exchange.delivery.is_some();
             self.is_shared = is_safe;
             return Needs::default();
@@ -43,7 +46,6 @@ impl Replica {
         Needs {
             summaries: self.outdated(view, LEAVING_SUMMARY_LIFETIME),
             pass: self.pass_with(view, Direction::Both, is_successor),
-            older: None,
         }
     }
 

@@ -18,15 +18,11 @@ use crate::wire::compact::Outbound;
 pub(super) const PREFIX: &str = "app/";
 pub(super) const TICK: Duration = Duration::from_millis(100);
 
-/// The size of a push/pull with an older member. It is just large enough to count as possibly truncated.
-const OLDER_STATE: usize = 3_200_000;
-
 pub(super) struct Member {
     pub(super) store: GossipStore,
     pub(super) transfers: Transfers,
     pub(super) codecs: Arc<Codecs>,
-    /// Whether the member only answers the messages of releases without pages.
-    is_older: bool,
+    pages: bool,
     is_live: bool,
     /// Whether packets and connections to this member fail.
     pub(super) firewalled: bool,
@@ -62,11 +58,10 @@ impl Fleet {
         self.add_with(&[PREFIX], |_| ())
     }
 
-    pub(super) fn add_older(&mut self, prefixes: &[&str]) -> usize {
-        let number = self.add_with(prefixes, |_| ());
-        self.members[number].is_older = true;
+    /// Sets whether a member announces pages. One that does not neither sends nor receives requests.
+    pub(super) fn set_pages(&mut self, number: usize, pages: bool) {
+        self.members[number].pages = pages;
         self.announce();
-        number
     }
 
     pub(super) fn add_with(&mut self, prefixes: &[&str], configure: impl FnOnce(&mut GossipConfig)) -> usize {
@@ -81,7 +76,7 @@ impl Fleet {
         let store = GossipStore::new(config, codecs.clone());
         let mut transfers = Transfers::new(self.now, name(number), &store, true);
         transfers.joined(self.now);
-        self.members.push(Member { store, transfers, codecs, is_older: false, is_live: true, firewalled: false });
+        self.members.push(Member { store, transfers, codecs, pages: true, is_live: true, firewalled: false });
         self.announce();
         number
     }
@@ -97,10 +92,10 @@ impl Fleet {
 
     fn announce(&mut self) {
         for local in self.live() {
-            let others = self.live().into_iter().filter(|other| *other != local && !self.members[local].is_older);
+            let others = self.live().into_iter().filter(|other| *other != local && self.members[local].pages);
             let peer = |other: usize| Peer {
                 name: name(other),
-                pages: !self.members[other].is_older,
+                pages: self.members[other].pages,
                 compact: true,
                 durable: None,
             };
@@ -155,7 +150,7 @@ impl Fleet {
     fn run(&mut self, local: usize) {
         let member = &mut self.members[local];
         member.store.handle(self.now, Input::Tick);
-        if !member.is_older {
+        if member.pages {
             member.transfers.step(self.now, &mut member.store);
         }
         while let Some(request) = self.members[local].transfers.poll_request() {
@@ -196,11 +191,8 @@ impl Fleet {
         if self.members[to].firewalled || self.rng.random_bool(self.failure_rate) {
             return Err("connection refused".to_owned());
         }
-        let Some(message) = request.message.as_ref().map(Envelope::encode) else {
-            let pairs = self.members[to].store.local_state_within(OLDER_STATE, true).bytes;
-            return Ok(Envelope { header: Response::default(), pairs });
-        };
-        assert!(!self.members[to].is_older, "an older member cannot decode a transfer");
+        assert!(self.members[to].pages, "a member without pages cannot decode a transfer");
+        let message = request.message.encode();
 
         let request = Envelope::<Request>::decode(message.clone()).unwrap();
         self.merge(to, request.pairs);
