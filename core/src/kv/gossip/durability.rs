@@ -5,18 +5,24 @@
 //!
 //! A batch holds all changed keys together with the records of their scopes, so a record never claims more than the
 //! disk has. Confirmations that arrive during a write share the next batch.
+//!
+//! This folder also has the rules for rosters and doubts, which apply without a disk too. Start at `local_copy`. The
+//! folder sends nothing: [`transfer`](super::transfer) supplies the peers' summaries and the results of rounds.
 
 pub(super) mod confirm;
 mod findings;
 pub mod inventory;
 pub(super) mod lineage;
+pub(super) mod local_copy;
 #[cfg(test)]
 mod model;
+pub(super) mod peer_copy;
 pub(super) mod record;
 pub(super) mod report;
 pub(super) mod roster;
 pub(super) mod rows;
 pub(super) mod saved;
+mod schedule;
 pub(super) mod status;
 mod suspicion;
 mod task;
@@ -39,6 +45,7 @@ use super::{GossipConfig, GossipStore};
 use crate::backoff::Backoff;
 use crate::clock::Now;
 use crate::kv::codec::Scope;
+use crate::wire::{NodeName, node_checksum};
 
 /// Pause after a failed task. It doubles with each further one, because a retry reads the whole file.
 const FIRST_RETRY: Duration = Duration::from_secs(2);
@@ -185,6 +192,11 @@ impl Disk {
         self.next_idle_write = now.mono;
         self.waiters.clear();
     }
+}
+
+/// Returns the checksum of the id of this node, as [`Peer::node`](super::Peer::node) does for a peer.
+pub(super) fn own_node(name: &NodeName, disk: Option<&Disk>) -> u32 {
+    disk.map_or_else(|| node_checksum(name.as_str()), |disk| disk.node)
 }
 
 /// Returns what remained of the longest hold on expiry when `record` was written.

@@ -1,35 +1,41 @@
 //! Transfers application values in pages, over streams that this node opens. A push/pull holds at most 20 MiB.
 //!
-//! Transfers serve four purposes, separately for each registered [`Scope`]:
+//! The work comes in three sizes:
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Pass | One walk through one [`Scope`] with one peer, a page at a time |
+//! | Round | A pass with every live member, for each scope that differs |
+//! | Review | As many rounds as an export, a leave or a change of the roster needs |
+//!
+//! A page request lists the digests that the sender has in a range of keys, so the responder keeps no state and sends
+//! only the keys that differ. Outside rounds, each scope's `Replica` starts passes for three purposes:
 //!
 //! - **Catching up.** A node requests summaries until it finds a *source*, a member that has the scope's type and has
 //!   caught up itself. It pulls that member's keys in order, and resumes with another source after a failure. If there
 //!   is no source, it merges the copies of all members. It does not finish while a member without pages is alive.
-//! - **Repair.** If comparisons by packet fail, the node exchanges the keys that differ with one member.
+//! - **Repair.** If comparisons by packet fail, the node runs a pass with one member, in both directions.
 //! - **Leaving.** A node delays its leave until a remaining member has its keys.
-//! - **Rounds.** A node exchanges the keys that differ with every member, before an export and to change the roster.
 //!
-//! A page request lists the digests that the sender has in a range of keys, so the responder keeps no state and sends
-//! only the keys that differ.
+//! The same messages carry lineages, rosters and doubts. Their rules, and those for loading a disk, are in
+//! [`durability`](super::durability).
 //!
 //! [`Transfers`] is a state machine without I/O. After any of its inputs, and at its deadline, call
 //! [`Transfers::step`] and send the requests from [`Transfers::poll_request`].
 
-mod conclusion;
 mod coverage;
 mod disk;
 mod doubts;
-mod exchange;
 mod failures;
 mod message;
 mod pages;
 mod pass;
 mod replica;
+mod respond;
 mod review;
 mod round;
 mod status;
 mod too_old;
-mod visit;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -37,22 +43,24 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use self::doubts::DoubtExchange;
+use self::doubts::DoubtPush;
 use self::failures::Failures;
+use self::message::MAX_SCOPES;
 pub use self::message::{Coverage, Envelope, Request, Response, TransferError, is_transfer};
-use self::message::{MAX_SCOPES, Page, Standing, Summary};
 use self::replica::{Replica, View};
 use self::review::Review;
 pub use self::review::{Purpose, Reviewed};
 pub use self::status::ScopeStatus;
 use super::GossipStore;
-use super::durability::Disk;
+use super::durability::local_copy::LocalCopy;
+use super::durability::report::Standing;
+use super::durability::{Disk, own_node};
 use super::state::peers::Peer;
 use crate::clock::Now;
 use crate::cold::CollectMap as _;
 use crate::kv::codec::Scope;
+use crate::wire::NodeName;
 use crate::wire::compact::{Compact, CompactMessage, MAGIC, SAVE};
-use crate::wire::{NodeName, node_checksum};
 
 /// Maximum concurrent requests for summaries. More than one, so that a dead member does not delay the start.
 const MAX_QUESTIONS: usize = 3;
@@ -115,7 +123,7 @@ pub struct Transfers {
     replicas: BTreeMap<Scope, Replica>,
     questions: BTreeMap<u64, Question>,
     disk: Option<Disk>,
-    doubts: DoubtExchange,
+    doubts: DoubtPush,
     review: Review,
     failures: Failures,
     requests: Requests,
@@ -141,7 +149,7 @@ impl Transfers {
             replicas: BTreeMap::new(),
             questions: BTreeMap::new(),
             disk: None,
-            doubts: DoubtExchange::default(),
+            doubts: DoubtPush::default(),
             review: Review::default(),
             failures: Failures::default(),
             requests: Requests::default(),
@@ -169,7 +177,7 @@ impl Transfers {
         self.review.restart();
         for replica in self.replicas.values_mut() {
             replica.interrupt_pass();
-            replica.exchange.delivery = None;
+            replica.delivery = None;
         }
     }
 
@@ -194,7 +202,7 @@ impl Transfers {
     /// instead, and returns their descriptions. One that was waiting returns `None`.
     pub fn skip(&mut self, now: Now, store: &GossipStore) -> Option<Vec<String>> {
         self.has_input = true;
-        let was_waiting = self.replicas.values().any(|replica| replica.standing == Standing::CatchingUp);
+        let was_waiting = self.replicas.values().any(|replica| replica.local.standing == Standing::CatchingUp);
         self.replicas.values_mut().for_each(|replica| replica.skip(store));
         self.disk.iter_mut().for_each(Disk::acknowledge);
         (!was_waiting).then(|| self.accept_doubts(now, store))
@@ -211,46 +219,6 @@ impl Transfers {
         false
     }
 
-    /// Answers a peer's request, whose pairs have been merged.
-    pub fn respond(&mut self, now: Now, store: &mut GossipStore, request: &Request) -> Envelope<Response> {
-        store.repair().update_digests();
-        let reports = request.scopes.iter().take(MAX_SCOPES).map(|scope| self.report(now, store, scope)).collect();
-        if let Some(delivered) = &request.delivered {
-            self.delivered(store, delivered);
-        }
-        let receipts = request.deliveries.iter().take(MAX_SCOPES).map(|one| self.delivered(store, one)).collect();
-
-        let standing = |scope: &Scope| match scope.local(&store.codecs) {
-            Some(local) => self.replicas.get(&local).map_or(Standing::CatchingUp, |replica| replica.standing),
-            None => Standing::Unregistered,
-        };
-        let process = Some(self.started);
-        let summary = |scope| Summary {
-            standing: standing(scope).into(),
-            leaving: self.leaving,
-            process,
-            ..store.summary(scope)
-        };
-
-        let summaries = request.scopes.iter().take(MAX_SCOPES).map(summary).collect();
-        let mut response =
-            Envelope { header: Response { summaries, reports, receipts, ..Response::default() }, pairs: Bytes::new() };
-        response.header.doubts = request.exchange_doubts(store);
-        response.header.uncovered =
-            request.coverage.as_ref().and_then(|coverage| coverage.first_uncovered(&store.codecs, &store.contents));
-        if let Some(request) = &request.page {
-            let page = store.page(request);
-            let has_more = page.header.last.is_some();
-            response.header.page = Some(Page { standing: standing(&request.scope).into(), process, ..page.header });
-            response.pairs = page.pairs;
-
-            if let Some(replica) = request.scope.local(&store.codecs).and_then(|scope| self.replicas.get_mut(&scope)) {
-                replica.served_at = has_more.then_some(now.mono);
-            }
-        }
-        response
-    }
-
     /// Handles the outcome of a request, after its pairs have been merged.
     pub fn completed(
         &mut self,
@@ -265,13 +233,13 @@ impl Transfers {
             return self.record(now.mono, store, &question.peer, result);
         }
 
-        if let Some(peer) = self.review.round.as_ref().and_then(|round| round.recipient_of(id)) {
-            return self.visit_completed(now, store, peer, result);
+        if self.review.round.as_mut().is_some_and(|round| round.awaiting(id).is_some()) {
+            return self.round_request_completed(now, store, id, result);
         }
 
         let now = now.mono;
         for replica in self.replicas.values_mut() {
-            replica.exchange.delivery.take_if(|delivery| delivery.request == Some(id));
+            replica.delivery.take_if(|delivery| delivery.request == Some(id));
             let Some(pass) = replica.pass.as_ref().filter(|pass| pass.request == Some(id)) else { continue };
             let peer = pass.peer.clone();
             let result = result.and_then(|response| replica.page_merged(now, store, response.header.page));
@@ -298,23 +266,23 @@ impl Transfers {
         self.follow_registrations(now.mono, store, false);
         // Keys that have arrived since the last step were written among the peers of that step.
         for replica in self.replicas.values_mut() {
-            replica.note_founders(now, store, &self.peers, &self.name, self.disk.as_ref());
+            replica.local.note_founders(now, store, &self.peers, &self.name, self.disk.as_ref());
         }
         self.follow_peers(store);
         self.follow_loads(now, store);
         self.begin_repairs(now.mono, store);
         if self.joined {
             self.decide(now, store);
-            store.is_loading = self.replicas.values().any(|replica| replica.saved.is_loading());
+            store.is_loading = self.replicas.values().any(|replica| replica.local.saved.is_loading());
             self.continue_passes(now.mono, store);
-            self.send_deliveries();
+            self.replicas.values_mut().for_each(|replica| replica.send_delivery(&mut self.requests));
             self.recheck(now.mono, store);
         } else {
             // The join has its own limits and problems, so the wait for it is no stall.
             self.replicas.values_mut().for_each(|replica| replica.progress_at = now.mono);
         }
-        self.review_rosters(now, store);
-        self.review_doubts(now, store);
+        self.continue_review(now, store);
+        self.update_doubts(now, store);
         self.push_doubts(now.mono, store);
         true
     }
@@ -328,7 +296,7 @@ impl Transfers {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let disk = self.disk.as_ref().map(Disk::next_deadline);
-        let exchanges = self.replicas.values().map(|replica| replica.exchange.due);
+        let polls = self.replicas.values().map(|replica| replica.polling.due);
         let timers = [
             self.next_retry,
             self.next_recheck,
@@ -337,14 +305,14 @@ impl Transfers {
             self.doubts.next_deadline(),
             self.review.next_deadline(),
         ];
-        timers.into_iter().chain(exchanges).flatten().min()
+        timers.into_iter().chain(polls).flatten().min()
     }
 
     /// Returns the state of every scope.
     #[must_use]
     pub fn status(&self, now: Now, store: &GossipStore) -> BTreeMap<Scope, ScopeStatus> {
         let view = View { now, store, failures: &self.failures, awaits_summaries: !self.questions.is_empty() };
-        let status = |replica: &Replica| (replica.scope.clone(), replica.status(view));
+        let status = |replica: &Replica| (replica.local.scope.clone(), replica.status(view));
         self.replicas.values().map(status).collect_map()
     }
 
@@ -352,6 +320,10 @@ impl Transfers {
     #[must_use]
     pub const fn registered(&self) -> u64 {
         self.registered
+    }
+
+    fn copies(&self) -> impl Iterator<Item = &LocalCopy> + Clone {
+        self.replicas.values().map(|replica| &replica.local)
     }
 
     fn summaries_received(
@@ -395,7 +367,7 @@ impl Transfers {
         for scope in Scope::all(&store.codecs) {
             let replica = earlier.remove(&scope).unwrap_or_else(|| {
                 let mut replica = Replica::new(now, scope.clone(), is_initial, self.started);
-                self.disk.iter().for_each(|disk| disk.attach(&mut replica.saved));
+                self.disk.iter().for_each(|disk| disk.attach(&mut replica.local.saved));
                 replica
             });
             self.replicas.insert(scope, replica);
@@ -409,7 +381,7 @@ impl Transfers {
         for peer in store.peers.iter().filter(|peer| !self.live.contains(&peer.node())) {
             // The last review may have lacked this member.
             self.review.attempts = 0;
-            self.replicas.values_mut().for_each(|replica| replica.peer_appeared(peer));
+            self.replicas.values_mut().for_each(|replica| replica.local.peer_appeared(peer));
         }
         self.peers = store.peers.clone();
         self.live = self.peers.iter().map(Peer::node).chain([own_node(&self.name, self.disk.as_ref())]).collect();
@@ -444,13 +416,13 @@ impl Transfers {
                 replica.judge_disk(view, disk);
             }
             let mut needs = replica.decide(view);
-            let partner = replica.exchange.next_peer(view);
+            let partner = replica.poll_peer(view);
             needs.summaries.extend(partner.filter(|peer| !needs.summaries.contains(peer)));
             is_busy |= replica.is_busy() || !needs.summaries.is_empty() || needs.pass.is_some();
 
             for peer in needs.summaries.into_iter().filter(|peer| is_allowed(peer) && !is_asked(peer)) {
                 if questions.contains_key(&peer) || self.questions.len() + questions.len() < MAX_QUESTIONS {
-                    questions.entry(peer).or_default().push(replica.scope.clone());
+                    questions.entry(peer).or_default().push(replica.local.scope.clone());
                 }
             }
             match needs.pass.filter(|pass| is_allowed(&pass.peer)) {
@@ -479,7 +451,7 @@ impl Transfers {
     fn continue_passes(&mut self, now: Instant, store: &mut GossipStore) {
         for replica in self.replicas.values_mut() {
             if let Some(pass) = &mut replica.pass
-                && let Some(request) = pass.next_request(now, store, &replica.scope)
+                && let Some(request) = pass.next_request(now, store, &replica.local.scope)
             {
                 pass.request = Some(self.requests.push(&pass.peer, request));
             }
@@ -494,11 +466,6 @@ impl Transfers {
             self.next_recheck.get_or_insert(now + RECHECK_INTERVAL);
         }
     }
-}
-
-/// Returns the checksum of the id of this node, as [`Peer::node`] does for a peer.
-fn own_node(name: &NodeName, disk: Option<&Disk>) -> u32 {
-    disk.map_or_else(|| node_checksum(name.as_str()), |disk| disk.node)
 }
 
 #[cfg(test)]

@@ -1,10 +1,47 @@
-//! What nodes tell each other about their disks. This is a wire format.
+//! What nodes tell each other about their copies of a scope, and about their disks. This is a wire format.
 
 use prost::Message;
 
 use super::lineage::Lineage;
 use super::record::DurableMember;
 use super::roster::{Storage, Version};
+
+/// How complete a node's copy of a scope is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(crate) enum Standing {
+    /// The node has not registered the scope's type.
+    Unregistered = 0,
+    /// The node holds back operations on the scope.
+    CatchingUp = 1,
+    /// The node serves its copy, but could not check it because it was alone or a member was unreachable.
+    Unchecked = 2,
+    /// The node has caught up, so others can catch up from it.
+    Source = 3,
+}
+
+/// A node's copy of a scope.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Summary {
+    #[prost(enumeration = "Standing", tag = "1")]
+    pub(crate) standing: i32,
+    /// The number of keys, including deleted ones.
+    #[prost(uint64, tag = "2")]
+    pub(crate) keys: u64,
+    /// The sum of the keys' digests, or `None` while some are out of date or a disk is being read.
+    #[prost(fixed64, optional, tag = "3")]
+    pub(crate) sum: Option<u64>,
+    #[prost(bool, tag = "4")]
+    pub(crate) leaving: bool,
+    /// The node's `max_keys`.
+    #[prost(uint64, tag = "5")]
+    pub(crate) max_keys: u64,
+    /// The node's `max_bytes`.
+    #[prost(uint64, tag = "6")]
+    pub(crate) max_bytes: u64,
+    /// Identifies the node's process.
+    #[prost(fixed64, optional, tag = "7")]
+    pub(crate) process: Option<u64>,
+}
 
 /// What a node knows about the disks of a scope.
 #[derive(Clone, PartialEq, Message)]

@@ -32,6 +32,11 @@ pub(crate) enum RowFault {
 }
 
 impl Contents {
+    /// Returns `true` if the scope has any key, even a deleted one.
+    pub(crate) fn has_keys(&self, scope: &Scope) -> bool {
+        self.lock().entries.in_scope(scope, "").next().is_some()
+    }
+
     /// Returns the number of pairs in pages that were not merged.
     pub(crate) fn rejected(&self) -> u64 {
         self.lock().rejected

@@ -8,7 +8,7 @@ use prost::Message;
 
 use crate::kv::codec::Scope;
 use crate::kv::gossip::durability::lineage::Lineage;
-use crate::kv::gossip::durability::report::Report;
+use crate::kv::gossip::durability::report::{Report, Standing, Summary};
 use crate::kv::gossip::durability::roster::Version;
 use crate::kv::gossip::state::doubts::DoubtRecord;
 use crate::wire::compact::MAGIC;
@@ -194,43 +194,6 @@ pub struct Response {
     /// A live key that the request's [`Coverage`] omits.
     #[prost(string, optional, tag = "15")]
     pub uncovered: Option<String>,
-}
-
-/// How complete a node's copy of a scope is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
-pub(super) enum Standing {
-    /// The node has not registered the scope's type.
-    Unregistered = 0,
-    /// The node holds back operations on the scope.
-    CatchingUp = 1,
-    /// The node serves its copy, but could not check it because it was alone or a member was unreachable.
-    Unchecked = 2,
-    /// The node has caught up, so others can catch up from it.
-    Source = 3,
-}
-
-/// A node's copy of a scope.
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct Summary {
-    #[prost(enumeration = "Standing", tag = "1")]
-    pub(super) standing: i32,
-    /// The number of keys, including deleted ones.
-    #[prost(uint64, tag = "2")]
-    pub(super) keys: u64,
-    /// The sum of the keys' digests, or `None` while some are out of date or a disk is being read.
-    #[prost(fixed64, optional, tag = "3")]
-    pub(super) sum: Option<u64>,
-    #[prost(bool, tag = "4")]
-    pub(super) leaving: bool,
-    /// The node's `max_keys`.
-    #[prost(uint64, tag = "5")]
-    pub(super) max_keys: u64,
-    /// The node's `max_bytes`.
-    #[prost(uint64, tag = "6")]
-    pub(super) max_bytes: u64,
-    /// Identifies the node's process.
-    #[prost(fixed64, optional, tag = "7")]
-    pub(super) process: Option<u64>,
 }
 
 /// Describes the pairs that answer a [`PageRequest`].

@@ -5,22 +5,16 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use super::message::{Envelope, MAX_PAGE_KEYS, Page, PageRequest, Summary};
+use super::message::{Envelope, MAX_PAGE_KEYS, Page, PageRequest};
 use crate::cold::ColdSort as _;
 use crate::kv::codec::Scope;
+use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::durability::report::Summary;
 use crate::kv::gossip::spread::Sender;
 use crate::kv::gossip::state::State;
 use crate::kv::gossip::state::key_table::Total;
 use crate::kv::gossip::state::slot::Slot;
-use crate::kv::gossip::{Contents, GossipStore};
 use crate::kv::pair::{STATE_FRAME, append_state};
-
-impl Contents {
-    /// Returns `true` if the scope has any key, even a deleted one.
-    pub(super) fn has_keys(&self, scope: &Scope) -> bool {
-        self.lock().entries.in_scope(scope, "").next().is_some()
-    }
-}
 
 impl GossipStore {
     /// Summarizes the local copy of a scope. The caller fills in the node's standing.

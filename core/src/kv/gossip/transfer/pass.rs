@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::message::{Envelope, MAX_PAGE_KEYS, Page, Request, Standing, Summary};
+use super::message::{Envelope, MAX_PAGE_KEYS, Page, Request};
 use crate::cold::CollectMap as _;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::lineage::Lineage;
-use crate::kv::gossip::durability::report::Report;
+use crate::kv::gossip::durability::report::{Report, Standing, Summary};
 use crate::wire::NodeName;
 
 /// Pages double in size while they take less time than this, so that a slow link stays within the stream timeout.

@@ -1,28 +1,26 @@
-//! The state of this node's copy of one scope, and the choice of its next transfer.
+//! Chooses the next transfer of one scope.
 
 mod catch_up;
 mod disk;
-mod doubts;
 mod leave;
+mod lineage;
 mod repair;
-mod roster;
 
-use std::collections::BTreeMap;
+use std::borrow::{Borrow, BorrowMut};
 use std::time::{Duration, Instant};
 
-use self::roster::Check;
-use super::exchange::Exchange;
+use self::lineage::{Delivery, Polling};
 use super::failures::Failures;
-use super::message::{Page, Standing, Summary};
+use super::message::Page;
 use super::pass::{Direction, Lineages, Pass, Position};
 use super::too_old::TooOld;
 use crate::clock::Now;
 use crate::cold::ColdSort as _;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
-use crate::kv::gossip::durability::report::Report;
-use crate::kv::gossip::durability::roster::{Participant, Storage, Tally};
-use crate::kv::gossip::durability::saved::Saved;
+use crate::kv::gossip::durability::local_copy::LocalCopy;
+use crate::kv::gossip::durability::peer_copy::{PeerCopies, PeerCopy};
+use crate::kv::gossip::durability::report::{Report, Standing, Summary};
 use crate::kv::gossip::state::peers::{Peer, Repeats, retain_peers};
 use crate::wire::NodeName;
 
@@ -65,50 +63,6 @@ impl<'a> View<'a> {
     }
 }
 
-/// What this node knows about a peer's copy.
-#[derive(Debug)]
-pub(super) struct PeerCopy {
-    pub(super) summary: Summary,
-    pub(super) report: Report,
-    at: Instant,
-    /// Whether the two copies had the same digests.
-    pub(super) is_equal: bool,
-    /// Whether the copies were equal, or a pass has ended since.
-    pub(super) merged: bool,
-}
-
-impl PeerCopy {
-    const fn is_pulled(&self) -> bool {
-        self.merged || self.summary.keys == 0
-    }
-
-    pub(super) fn is_source(&self) -> bool {
-        self.summary.standing() == Standing::Source
-    }
-
-    pub(super) fn is_served(&self) -> bool {
-        matches!(self.summary.standing(), Standing::Source | Standing::Unchecked)
-    }
-
-    pub(super) fn participant(&self, peer: &Peer) -> Participant {
-        let Some(seat) = self.report.seat else {
-            return Participant { stays: !self.summary.leaving, ..by_name(peer) };
-        };
-        Participant {
-            storage: seat.storage(),
-            stays: !self.summary.leaving,
-            kept_running: seat.kept_running,
-            ..by_name(peer)
-        }
-    }
-}
-
-/// Describes a peer of which only its announcement is known.
-pub(super) fn by_name(peer: &Peer) -> Participant {
-    let storage = if peer.durable.is_some() { Storage::UnknownDisk } else { Storage::Memory };
-    Participant { name: peer.name.to_string(), node: peer.node(), storage, stays: true, kept_running: false }
-}
-
 /// The keys that a member had, and that this node has not received in full.
 #[derive(Debug)]
 pub(super) struct Expected {
@@ -120,16 +74,13 @@ pub(super) struct Expected {
     invalid_values: u64,
 }
 
-/// See the [module](self).
+/// This node's copy of a scope, its peers' copies, and the transfers between them.
 #[derive(Debug)]
 pub(super) struct Replica {
-    pub(super) scope: Scope,
-    pub(super) standing: Standing,
+    pub(super) local: LocalCopy,
+    pub(super) copies: PeerCopies,
     /// Whether readiness waits even before a member is known to have keys.
     pub(super) is_initial: bool,
-    pub(super) created: Instant,
-    /// The id of the copy's [`Run`](crate::kv::gossip::state::doubts::Run).
-    pub(super) run: u64,
     pub(super) progress_at: Instant,
     pub(super) pass: Option<Pass>,
     /// Where an interrupted pass with a source stopped.
@@ -143,17 +94,10 @@ pub(super) struct Replica {
     pub(super) is_offloading: bool,
     /// Whether this node is leaving, and its peers need none of its broadcasts.
     pub(super) is_shared: bool,
-    /// The last successful round of this process.
-    check: Option<Check>,
-    /// Whether the roster may have missed this node or a peer since then.
-    pub(super) may_be_missed: bool,
-    /// The result of the last round, if too few members took part.
-    pub(super) shortfall: Option<Tally>,
     /// When a peer last got a page that was not the final one. This node may be unable to connect to that peer.
     pub(super) served_at: Option<Instant>,
-    pub(super) saved: Saved,
-    pub(super) exchange: Exchange,
-    pub(super) copies: BTreeMap<NodeName, PeerCopy>,
+    pub(super) delivery: Option<Delivery>,
+    pub(super) polling: Polling,
     pub(super) too_old: TooOld,
     repair_with: Option<NodeName>,
     next_repair: Instant,
@@ -163,11 +107,9 @@ pub(super) struct Replica {
 impl Replica {
     pub(super) fn new(now: Instant, scope: Scope, is_initial: bool, run: u64) -> Self {
         Self {
-            scope,
-            standing: Standing::CatchingUp,
+            local: LocalCopy::new(now, scope, run),
+            copies: PeerCopies::new(),
             is_initial,
-            created: now,
-            run,
             progress_at: now,
             pass: None,
             resume: Position::default(),
@@ -176,13 +118,9 @@ impl Replica {
             unreachable: None,
             is_offloading: false,
             is_shared: false,
-            check: None,
-            may_be_missed: false,
-            shortfall: None,
             served_at: None,
-            saved: Saved::default(),
-            exchange: Exchange::default(),
-            copies: BTreeMap::new(),
+            delivery: None,
+            polling: Polling::default(),
             too_old: TooOld::default(),
             repair_with: None,
             next_repair: now,
@@ -190,14 +128,17 @@ impl Replica {
         }
     }
 
-    /// Returns `true` if the node serves its copy.
-    pub(super) fn is_served(&self) -> bool {
-        self.standing != Standing::CatchingUp
+    /// Returns `true` if the node serves its copy, and has all keys that a member is known to have had.
+    pub(super) fn is_complete(&self) -> bool {
+        self.local.is_served() && self.expected.is_none() && self.too_old.missed.is_none()
     }
 
     /// Returns `true` if the replica has work that depends on time.
     pub(super) fn is_busy(&self) -> bool {
-        self.standing == Standing::CatchingUp || self.is_offloading || self.pass.is_some() || self.repair_with.is_some()
+        self.local.standing == Standing::CatchingUp
+            || self.is_offloading
+            || self.pass.is_some()
+            || self.repair_with.is_some()
     }
 
     /// Updates the standing, and returns the next transfers.
@@ -211,7 +152,7 @@ impl Replica {
             needs
         } else if let Some(peer) = self.repair_with.clone() {
             self.repair(view, peer)
-        } else if self.standing == Standing::Source {
+        } else if self.local.standing == Standing::Source {
             Needs::default()
         } else {
             self.catch_up(view)
@@ -237,9 +178,10 @@ impl Replica {
 
     /// Forgets the expected keys if as many have arrived by now.
     pub(super) fn check_expected(&mut self, store: &GossipStore) {
-        let has_arrived =
-            |expected: &mut Expected| store.sender().keys_as_of(&self.scope, expected.unix_millis) >= expected.keys;
-        if self.standing != Standing::CatchingUp {
+        let has_arrived = |expected: &mut Expected| {
+            store.sender().keys_as_of(&self.local.scope, expected.unix_millis) >= expected.keys
+        };
+        if self.local.standing != Standing::CatchingUp {
             self.expected.take_if(has_arrived);
         }
     }
@@ -254,8 +196,8 @@ impl Replica {
 
     /// Holds back operations again, because a node that started alone has found a member with more keys.
     fn resume_catching_up(&mut self, now: Instant) {
-        if self.standing == Standing::Unchecked {
-            self.standing = Standing::CatchingUp;
+        if self.local.standing == Standing::Unchecked {
+            self.local.standing = Standing::CatchingUp;
             self.progress_at = now;
             self.repair_with = None;
         }
@@ -269,7 +211,7 @@ impl Replica {
         summary: Summary,
         report: Report,
     ) {
-        let local = store.summary(&self.scope);
+        let local = store.summary(&self.local.scope);
         let has_more = (summary.standing() == Standing::Source || report.has_loaded) && summary.keys > local.keys;
         let will_have_more = local.keys == 0 && report.unloaded.as_ref().is_some_and(|disk| disk.time.is_some());
         if (has_more || will_have_more) && !self.is_offloading {
@@ -283,7 +225,7 @@ impl Replica {
         let earlier = earlier.filter(|earlier| earlier.report.unloaded.is_none());
         let merged = match difference {
             // Deleted keys may have no digest, but a node that is catching up needs them too.
-            Some(0) if self.standing != Standing::CatchingUp || local.keys >= summary.keys => {
+            Some(0) if self.local.standing != Standing::CatchingUp || local.keys >= summary.keys => {
                 self.repairs.forget(peer);
                 true
             }
@@ -303,14 +245,14 @@ impl Replica {
 
     pub(super) fn begin_pass(&mut self, now: Now, store: &GossipStore, mut pass: Pass) {
         pass.is_retry = self.expected.is_some();
-        if self.standing == Standing::CatchingUp {
+        if self.local.standing == Standing::CatchingUp {
             self.expect(now, store, &pass.peer, pass.summary.keys);
         }
         if pass.is_resumable() {
             pass.position = std::mem::take(&mut self.resume);
         }
         if pass.position.keys == 0 {
-            let ours = self.lineage(now, store);
+            let ours = self.local.current_lineage(now, store);
             let theirs = self.copies.get(&pass.peer).map(|copy| copy.report.clone()).unwrap_or_default();
             pass.lineages = Some(Lineages { ours, theirs, rejected: store.contents.rejected() });
         }
@@ -320,7 +262,7 @@ impl Replica {
     /// Handles a response to the pass. Returns the reason if the response is unusable.
     pub(super) fn page_merged(&mut self, now: Instant, store: &GossipStore, page: Option<Page>) -> Result<(), String> {
         let Some(pass) = &mut self.pass else { return Ok(()) };
-        if self.standing == Standing::CatchingUp && pass.exceeds_limits(store) {
+        if self.local.standing == Standing::CatchingUp && pass.exceeds_limits(store) {
             self.too_large = self.pass.take().map(|pass| pass.peer);
             return Ok(());
         }
@@ -331,7 +273,7 @@ impl Replica {
         self.progress_at = now;
 
         let Some(pass) = self.pass.take_if(|pass| pass.is_done()) else { return Ok(()) };
-        self.exchange.pass_ended(store, &pass);
+        self.merge_lineages(store, &pass);
         self.next_repair = now + REPAIR_PAUSE + now.saturating_duration_since(pass.begun);
         if let Some(copy) =
             self.copies.get_mut(&pass.peer).filter(|copy| copy.summary.standing == pass.summary.standing)
@@ -365,5 +307,17 @@ impl Replica {
         if self.pass.as_ref().is_some_and(|pass| is_gone(&pass.peer)) {
             self.interrupt_pass();
         }
+    }
+}
+
+impl Borrow<LocalCopy> for Replica {
+    fn borrow(&self) -> &LocalCopy {
+        &self.local
+    }
+}
+
+impl BorrowMut<LocalCopy> for Replica {
+    fn borrow_mut(&mut self) -> &mut LocalCopy {
+        &mut self.local
     }
 }

@@ -1,23 +1,26 @@
-//! Decides when this node reviews the [rosters](crate::kv::gossip::durability::roster), and reports the result.
+//! Runs reviews, and reports their results.
 //!
-//! A *review* is a [round](super::round), followed by further ones while there is a [change](super::conclusion) to
-//! announce. An export, a leave and an operator each order one. A node also starts one if it has not been in a successful
-//! round under its roster, or if a member is missing or unlisted. The nodes take turns by name for that, so that
-//! usually one of them does the work and tells the others.
+//! A review is a [round](super::round), followed by further ones while there is a change of a roster to announce. An
+//! export, a leave and an operator each order one. A node also starts one if a scope needs a round. The nodes take
+//! turns by name for that, so that usually one of them does the work and informs the others.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::conclusion::Next;
-use super::replica::{Replica, by_name};
-use super::round::{Round, Unreached};
-use super::visit::Effort;
-use super::{BUSY_INTERVAL, Transfers, own_node};
+use super::message::{Envelope, Response};
+use super::round::{PeerRound, Round, Unreached};
+use super::{BUSY_INTERVAL, Question, Transfers};
 use crate::backoff::Backoff;
 use crate::clock::Now;
 use crate::kv::codec::Scope;
-use crate::kv::gossip::durability::roster::{Participant, Roster, Tally};
-use crate::kv::gossip::state::legacy_roster::LegacyRoster;
+use crate::kv::gossip::durability::local_copy::LocalCopy;
+use crate::kv::gossip::durability::local_copy::roster::Urgency;
+use crate::kv::gossip::durability::local_copy::succession::{
+    Attendees, Conditions, Effort, Next, RoundResult, retire_legacy_roster,
+};
+use crate::kv::gossip::durability::own_node;
+use crate::kv::gossip::durability::peer_copy::by_name;
+use crate::kv::gossip::durability::roster::{Participant, Tally};
 use crate::kv::gossip::{Contents, GossipStore};
 
 /// The time that a node leaves to each member with a lower name, before it starts a review itself.
@@ -76,7 +79,7 @@ pub(super) struct Review {
     serving: Vec<Order>,
     waiting: Vec<Order>,
     results: VecDeque<Reviewed>,
-    pub(super) accepted: Vec<String>,
+    accepted: Vec<String>,
     /// When the next review starts without an order.
     due: Option<Instant>,
     /// The number of reviews since there was last no need for one.
@@ -96,7 +99,7 @@ impl Review {
         self.due.into_iter().chain(self.wake_at).min()
     }
 
-    pub(super) fn serves(&self, purpose: Purpose) -> bool {
+    fn serves(&self, purpose: Purpose) -> bool {
         self.serving.iter().any(|order| order.purpose == purpose)
     }
 
@@ -126,18 +129,20 @@ impl Transfers {
         self.review.results.pop_front()
     }
 
-    pub(super) fn review_rosters(&mut self, now: Now, store: &mut GossipStore) {
+    pub(super) fn continue_review(&mut self, now: Now, store: &mut GossipStore) {
         self.review.had_values = store.contents.has_values();
         self.review.unreached.take_if(|unreached| store.peer(&unreached.peer).is_none());
         while self.review.round.is_some() || self.begin_review(now, store) {
-            self.continue_round(now, store);
+            if let Some(round) = &mut self.review.round {
+                round.proceed(now.mono, store, self.leaving, &mut self.requests);
+            }
             let Some(round) = self.review.round.take_if(|round| round.is_done(store)) else { break };
             self.end_round(now, store, &round);
         }
-        self.retire_legacy_roster(store);
+        retire_legacy_roster(store, own_node(&self.name, self.disk.as_ref()), self.copies());
 
-        let is_unsaved = |replica: &Replica| replica.has_unsaved_members(store);
-        if let Some(disk) = self.disk.as_mut().filter(|_| self.replicas.values().any(is_unsaved)) {
+        let is_unsaved = self.disk.is_some() && self.copies().any(|copy| copy.has_unsaved_members(store));
+        if let Some(disk) = self.disk.as_mut().filter(|_| is_unsaved) {
             disk.write_soon(now);
         }
 
@@ -169,13 +174,13 @@ impl Transfers {
         review.rounds = 0;
         review.serving = std::mem::take(&mut review.waiting);
         let is_bystander = store.contents.lock().fleet.current.is_bystander;
-        let can_pass_on = !is_bystander && self.replicas.values().any(|replica| replica.is_counted(store));
-        if !can_pass_on && review.serving.iter().all(|order| order.purpose == Purpose::Leave) {
-            review.unreached = None;
+        let can_pass_on = !is_bystander && self.copies().any(|copy| copy.is_counted(store));
+        if !can_pass_on && self.review.serving.iter().all(|order| order.purpose == Purpose::Leave) {
+            self.review.unreached = None;
             self.end_review(BTreeSet::new());
             return false;
         }
-        self.begin_round(store, if is_bystander { Effort::Fetch } else { Effort::Exchange });
+        self.begin_round(store, if is_bystander { Effort::Fetch } else { Effort::Send });
         true
     }
 
@@ -184,19 +189,56 @@ impl Transfers {
         if self.leaving || store.contents.lock().fleet.current.is_bystander {
             return None;
         }
-        let disk = self.disk.as_ref();
-        let mut is_needed = self.is_refused();
-        for replica in self.replicas.values().filter(|replica| replica.is_counted(store)) {
-            let is_checked = replica.seat(disk).is_checked;
-            let roster = replica.roster();
-            if !is_checked && roster.is_some_and(|roster| roster.omits(&replica.participant(&self.name, disk))) {
-                return Some(Duration::ZERO);
-            }
-            is_needed |= !is_checked || roster.is_some_and(|roster| roster.lacks_members(&self.live));
+        let urgency =
+            self.copies().filter_map(|copy| copy.urgency(store, &self.name, self.disk.as_ref(), &self.live)).max();
+        if urgency == Some(Urgency::AtOnce) {
+            return Some(Duration::ZERO);
         }
+        let is_needed = urgency.is_some() || self.is_refused();
         // The first turn belongs to the nodes that join or leave.
         let turns = 1 + store.peers.iter().filter(|peer| peer.name < self.name).count();
         is_needed.then(|| TURN * turns as u32)
+    }
+
+    fn begin_round(&mut self, store: &GossipStore, effort: Effort) {
+        self.review.round = Some(Round::begin(store, self.copies(), self.disk.is_some(), effort));
+    }
+
+    /// Handles the outcome of a request of the running round.
+    pub(super) fn round_request_completed(
+        &mut self,
+        now: Now,
+        store: &mut GossipStore,
+        id: u64,
+        result: Result<Envelope<Response>, String>,
+    ) {
+        let mut round = self.review.round.take();
+        if let Some(part) = round.as_mut().and_then(|round| round.awaiting(id)) {
+            match result {
+                Ok(response) => {
+                    let result = self.advance_round(now, store, part, response.header);
+                    part.response_handled(result);
+                }
+                Err(error) => part.request_failed(now.mono, &error),
+            }
+        }
+        self.review.round = round;
+    }
+
+    fn advance_round(
+        &mut self,
+        now: Now,
+        store: &mut GossipStore,
+        part: &mut PeerRound,
+        response: Response,
+    ) -> Result<(), String> {
+        let Some(scopes) = part.unsummarized() else {
+            return part.advance(now.mono, store, &mut self.replicas, response);
+        };
+        let question = Question { peer: part.peer.name.clone(), scopes: scopes.to_vec() };
+        self.summaries_received(now, store, &question, response)?;
+        part.compare(now, store, &mut self.replicas, self.disk.as_ref());
+        Ok(())
     }
 
     fn end_round(&mut self, now: Now, store: &GossipStore, round: &Round) {
@@ -204,11 +246,11 @@ impl Transfers {
         self.review.unreached = round.unreached(store);
         let is_last = self.review.rounds >= MAX_ROUNDS;
         let is_leave = self.review.serves(Purpose::Leave) && round.effort > Effort::Fetch && !round.scopes.is_empty();
-        let next = self.conclude(now, store, round, is_last);
+        let next = self.apply_round(now, store, round, is_last);
         // The first round has brought the deletes that make a node repeat its writes, so a leave needs a second.
         let must_pass_on = is_leave && round.effort != Effort::PassOn;
         if is_last || (next == Next::Done && !must_pass_on) {
-            let is_served = |scope: &&Scope| self.replicas.get(*scope).is_some_and(Replica::is_served);
+            let is_served = |scope: &&Scope| self.replicas.get(*scope).is_some_and(|replica| replica.local.is_served());
             let scopes = round.scopes.keys().filter(is_served).cloned().collect();
             self.end_review(scopes);
         } else if is_leave {
@@ -219,38 +261,48 @@ impl Transfers {
         }
     }
 
+    /// Passes the result of a round to the roster of each scope.
+    fn apply_round(&mut self, now: Now, store: &GossipStore, round: &Round, is_last: bool) -> Next {
+        let result = RoundResult {
+            effort: round.effort,
+            mark: round.mark,
+            reached: round.reached().map(by_name).collect(),
+            has_reached_all: self.review.unreached.is_none(),
+            is_last,
+            is_loss_ordered: self.review.serves(Purpose::AcceptLoss),
+        };
+        let disk = self.disk.as_ref();
+        let conditions = Conditions::at_end(now, store, disk, &result);
+
+        let lacks_writes = self.review.serves(Purpose::Export) && round.has_crossed(store);
+        let mut next = if lacks_writes { Next::Repeat } else { Next::Done };
+        for (scope, roster) in &round.scopes {
+            let Some(replica) = self.replicas.get_mut(scope).filter(|replica| replica.local.is_served()) else {
+                continue;
+            };
+            let own = Participant { stays: !self.leaving, ..replica.local.participant(&self.name, disk) };
+            let attendees = Attendees { own, peers: round.attendance(store, scope), roster: *roster };
+            replica.is_shared |= self.leaving && result.has_reached_all;
+            next = next.max(replica.local.apply_round(&conditions, &attendees, &mut self.review.accepted));
+        }
+        next
+    }
+
     fn end_review(&mut self, scopes: BTreeSet<Scope>) {
         let result = Reviewed {
             id: 0,
             scopes,
             refusal: self.refusal(),
             accepted: std::mem::take(&mut self.review.accepted),
-            has_met: self.replicas.values().filter_map(Replica::roster).any(|roster| roster.has_met),
+            has_met: self.copies().filter_map(LocalCopy::roster).any(|roster| roster.has_met),
         };
         let review = &mut self.review;
         review.results.extend(review.serving.drain(..).map(|order| Reviewed { id: order.id, ..result.clone() }));
     }
 
-    /// Drops the roster of release 0.1.4 once it is converted, or once a fleet without values has reached most of it.
-    fn retire_legacy_roster(&self, store: &GossipStore) {
-        let has_values = store.contents.has_values();
-        let state = &mut *store.contents.lock();
-        let legacy = &mut state.doubts.record.roster;
-        if legacy.members.is_empty() {
-            return;
-        }
-        let own = Participant { node: own_node(&self.name, self.disk.as_ref()), ..Participant::default() };
-        let live: Vec<Participant> = store.peers.iter().map(by_name).chain([own]).collect();
-        let is_reached = Roster::converting(legacy, 0).tally(&live, &state.fleet.current.former_holders).is_enough();
-        let is_empty = !has_values && self.replicas.values().all(Replica::is_served);
-        if (is_empty && is_reached) || self.replicas.values().any(|replica| replica.roster().is_some()) {
-            *legacy = LegacyRoster::default();
-        }
-    }
-
     fn shortfalls(&self) -> impl Iterator<Item = (&Scope, &Tally)> {
-        let served = self.replicas.values().filter(|replica| replica.is_served());
-        served.filter_map(|replica| Some((&replica.scope, replica.shortfall.as_ref()?)))
+        let served = self.copies().filter(|copy| copy.is_served());
+        served.filter_map(|copy| Some((&copy.scope, copy.shortfall.as_ref()?)))
     }
 
     /// Returns `true` if there are values, and the last round was not enough to export them.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::message::Standing;
 use super::replica::{Expected, Replica, View};
 use super::too_old::{self, without_pages};
+use crate::kv::gossip::durability::report::Standing;
 use crate::plural::count;
 
 /// How long catching up may make no progress before operations fail instead of waiting.
@@ -35,24 +35,24 @@ pub struct ScopeStatus {
 
 impl Replica {
     pub(super) fn status(&self, view: View<'_>) -> ScopeStatus {
-        if self.standing != Standing::CatchingUp {
+        if self.local.standing != Standing::CatchingUp {
             let delays_leave = self.is_offloading.then(|| self.leave_risk(view));
             let incomplete = self.incompleteness(view);
             return ScopeStatus { incomplete, delays_leave, is_shared: self.is_shared, ..ScopeStatus::default() };
         }
         let is_stalled = self.too_old.awaited.is_some()
             || self.too_large.is_some()
-            || self.saved.is_stuck()
+            || self.local.saved.is_stuck()
             || view.now.mono >= self.progress_at + STALL_TIMEOUT;
         ScopeStatus {
-            progress: Some(format!("{:?}: {}", self.scope.name, self.progress())),
+            progress: Some(format!("{:?}: {}", self.local.scope.name, self.progress())),
             blocks_readiness: self.is_initial
-                || self.saved.is_pending()
-                || self.saved.has_loaded
+                || self.local.saved.is_pending()
+                || self.local.saved.has_loaded
                 || self.unloaded_peer().is_some()
                 || is_stalled
                 || self.expected.is_some(),
-            is_far_behind: is_stalled || view.now.mono >= self.created + BRIEF_WAIT,
+            is_far_behind: is_stalled || view.now.mono >= self.local.created + BRIEF_WAIT,
             stalled: is_stalled.then(|| self.stall(view)),
             ..ScopeStatus::default()
         }
@@ -63,7 +63,7 @@ impl Replica {
             let total = pass.summary.keys.max(pass.position.keys);
             return format!("{} of {} from {}", pass.position.keys, count(total, "key"), pass.peer);
         }
-        if let Some(progress) = self.saved.progress() {
+        if let Some(progress) = self.local.saved.progress() {
             return progress;
         }
         if let Some(peer) = self.unloaded_peer() {
@@ -88,7 +88,7 @@ impl Replica {
                  Raise the limits and restart this node",
                 config.max_keys, config.max_bytes
             )
-        } else if let Some(cause) = self.saved.stall(view.now) {
+        } else if let Some(cause) = self.local.saved.stall(view.now) {
             cause
         } else if let Some(peer) = self.unloaded_peer() {
             format!("{peer} has not loaded its disk. See the problems of that member")
@@ -100,7 +100,7 @@ impl Replica {
         format!(
             "this node cannot catch up on the keys under {:?}, because {cause}. To go on without the missing keys, \
              run `annulus kv catch-up --skip`",
-            self.scope.name
+            self.local.scope.name
         )
     }
 
@@ -119,7 +119,7 @@ impl Replica {
         Some(format!(
             "keys under {:?} may be missing on this node: {cause}. To accept the keys as they are, run \
              `annulus kv catch-up --skip`",
-            self.scope.name
+            self.local.scope.name
         ))
     }
 
@@ -130,6 +130,6 @@ impl Replica {
                 .next()
                 .map_or_else(|| "no member confirmed that it has all of them".to_owned(), too_old::describe),
         };
-        format!("keys under {:?} may be lost, because {cause}", self.scope.name)
+        format!("keys under {:?} may be lost, because {cause}", self.local.scope.name)
     }
 }

@@ -74,8 +74,8 @@ fn an_import_does_not_outdate_the_disk_of_a_member_that_started_just_earlier() {
 
     let member = &mut fleet.members[importer];
     member.transfers.imported(fleet.now, &member.store);
-    let replica = member.transfers.replicas.values().find(|replica| replica.scope.name == PREFIX).unwrap();
-    assert_eq!(replica.exchange.lineage.kept_since, earlier);
+    let replica = member.transfers.replicas.values().find(|replica| replica.local.scope.name == PREFIX).unwrap();
+    assert_eq!(replica.local.lineage.kept_since, earlier);
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub(super) fn without_pages(peers: &[Peer]) -> impl Iterator<Item = &NodeName> {
 pub(super) fn describe(peer: &NodeName) -> String {
     format!(
         "{peer} runs a release of Annulus that is too old to transfer its keys. Upgrade all nodes to 0.1.6 first, or \
-         stop all nodes before you start this release. If {peer} already runs 0.1.6, shorten its metadata, which leaves \
-         no room to announce transfers"
+         stop all nodes before you start this release. If {peer} already runs 0.1.6, shorten its metadata, which \
+         leaves no room to announce transfers"
     )
 }

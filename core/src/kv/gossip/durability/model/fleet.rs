@@ -1,4 +1,4 @@
-//! The nodes of the model. Their steps follow `saved.rs`, `exchange.rs` and `replica.rs`. Times are ticks.
+//! The nodes of the model. Their steps follow `local_copy.rs` and `transfer/replica.rs`. Times are ticks.
 
 use std::sync::LazyLock;
 

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use super::disk::DISK_SUMMARY_LIFETIME;
-use super::{MAX_ATTEMPTS, Needs, PeerCopy, Replica, View};
+use super::{MAX_ATTEMPTS, Needs, Replica, View};
 use crate::kv::gossip::GossipStore;
-use crate::kv::gossip::transfer::message::Standing;
+use crate::kv::gossip::durability::peer_copy::PeerCopy;
+use crate::kv::gossip::durability::report::Standing;
 use crate::kv::gossip::transfer::pass::{Direction, Position};
 use crate::wire::NodeName;
 
@@ -24,7 +25,7 @@ impl Replica {
             return self.check_other_sources(view);
         }
 
-        let lifetime = if self.standing == Standing::CatchingUp { SUMMARY_LIFETIME } else { Duration::MAX };
+        let lifetime = if self.local.standing == Standing::CatchingUp { SUMMARY_LIFETIME } else { Duration::MAX };
         let mut needs = Needs { summaries: self.outdated(view, lifetime), ..Needs::default() };
         if self.copies.values().any(PeerCopy::is_source) {
             needs.pass = self.pass_with(view, Direction::Pull, PeerCopy::is_source);
@@ -40,7 +41,7 @@ impl Replica {
             return needs;
         }
 
-        if self.saved.is_pending() || self.unloaded_peer().is_some() {
+        if self.local.saved.is_pending() || self.unloaded_peer().is_some() {
             return Needs { summaries: self.outdated(view, DISK_SUMMARY_LIFETIME), ..needs };
         }
 
@@ -65,7 +66,7 @@ impl Replica {
 
     /// Finishes unless another source has more keys. Members that started in a partition are sources without any.
     fn check_other_sources(&mut self, view: View<'_>) -> Needs {
-        let keys = view.store.summary(&self.scope).keys;
+        let keys = view.store.summary(&self.local.scope).keys;
         if keys == 0 && self.unloaded_peer().is_some() {
             return Needs { summaries: self.outdated(view, DISK_SUMMARY_LIFETIME), ..Needs::default() };
         }
@@ -90,7 +91,7 @@ impl Replica {
 
     /// Starts or ends the wait for the members without pages. A node that started alone waits when it meets one.
     pub(super) fn await_too_old(&mut self, view: View<'_>) {
-        if self.standing == Standing::Source || self.is_offloading {
+        if self.local.standing == Standing::Source || self.is_offloading {
             return;
         }
         if let Some(peer) = self.too_old.find(&view.store.peers) {
@@ -106,9 +107,8 @@ impl Replica {
 
     /// Accepts the local copy as complete.
     pub(crate) fn skip(&mut self, store: &GossipStore) {
-        self.exchange.saved_until = 0;
-        let loads_first = self.saved.force();
-        if !loads_first && (self.standing == Standing::CatchingUp || self.unreachable.is_some()) {
+        let loads_first = self.local.force_disk();
+        if !loads_first && (self.local.standing == Standing::CatchingUp || self.unreachable.is_some()) {
             self.finish(store, Standing::Source);
         }
         self.too_old.skip(&store.peers);
@@ -117,7 +117,7 @@ impl Replica {
     }
 
     fn finish(&mut self, store: &GossipStore, standing: Standing) {
-        if std::mem::replace(&mut self.standing, standing) != standing {
+        if std::mem::replace(&mut self.local.standing, standing) != standing {
             self.check_expected(store);
         }
         self.unreachable = None;

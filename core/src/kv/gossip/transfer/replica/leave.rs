@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::{MAX_ATTEMPTS, Needs, PeerCopy, Replica, View};
+use super::{MAX_ATTEMPTS, Needs, Replica, View};
 use crate::kv::gossip::GossipStore;
-use crate::kv::gossip::transfer::message::Standing;
+use crate::kv::gossip::durability::peer_copy::PeerCopy;
+use crate::kv::gossip::durability::report::Standing;
 use crate::kv::gossip::transfer::pass::Direction;
 use crate::kv::gossip::transfer::too_old::without_pages;
 use crate::wire::NodeName;
@@ -20,7 +21,7 @@ const NEXT_PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Replica {
     pub(crate) fn leave(&mut self, now: Instant, store: &GossipStore) {
-        self.is_offloading = self.standing != Standing::CatchingUp && store.summary(&self.scope).keys > 0;
+        self.is_offloading = self.local.standing != Standing::CatchingUp && store.summary(&self.local.scope).keys > 0;
         if self.is_offloading {
             self.progress_at = now;
             self.pass = None;
@@ -39,7 +40,7 @@ impl Replica {
         // A member without pages stays, but cannot confirm that it has the keys.
         let has_heir = self.awaited().is_some() || without_pages(&view.store.peers).next().is_some();
         if is_safe || (!has_heir && !awaits_summary && !is_serving) {
-            self.is_offloading = self.exchange.delivery.is_some();
+            self.is_offloading = self.delivery.is_some();
             self.is_shared = is_safe;
             return Needs::default();
         }

@@ -1,4 +1,4 @@
-//! Exchanges the keys that differ with one member, when repair by packet has failed.
+//! Runs a pass with one member, when repair by packet has failed.
 
 use super::{MAX_ATTEMPTS, Needs, Replica, View};
 use crate::kv::gossip::transfer::pass::{Direction, Pass};

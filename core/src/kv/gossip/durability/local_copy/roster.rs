@@ -1,17 +1,27 @@
-//! What this node knows about the roster of one scope.
+//! How this node counts in the roster of one scope, and whether it needs a round.
 
 use std::collections::BTreeSet;
 
-use super::{Replica, View, by_name};
+use super::LocalCopy;
 use crate::clock::Now;
 use crate::kv::gossip::GossipStore;
-use crate::kv::gossip::durability::Disk;
+use crate::kv::gossip::durability::lineage::Lineage;
+use crate::kv::gossip::durability::peer_copy::{PeerCopies, by_name};
 use crate::kv::gossip::durability::report::Seat;
 use crate::kv::gossip::durability::roster::{Participant, Roster, Storage, Version};
+use crate::kv::gossip::durability::{Disk, own_node};
 use crate::kv::gossip::state::peers::Peer;
-use crate::kv::gossip::transfer::own_node;
 use crate::kv::types::lww_map::micros;
 use crate::wire::NodeName;
+
+/// How soon a copy needs a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Urgency {
+    /// Any member can run the round.
+    InTurn,
+    /// The roster lacks this node.
+    AtOnce,
+}
 
 /// The conditions of a successful round. If one of them changes, the node needs another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,9 +30,9 @@ pub(super) struct Check {
     storage: Storage,
 }
 
-impl Replica {
+impl LocalCopy {
     pub(crate) const fn roster(&self) -> Option<&Roster> {
-        self.exchange.lineage.roster.as_ref()
+        self.lineage.roster.as_ref()
     }
 
     /// Returns `true` if the scope has a roster, or needs one.
@@ -43,17 +53,17 @@ impl Replica {
             return;
         }
         if self.roster().is_some() || !store.contents.has_keys(&self.scope) {
-            self.exchange.lineage.founders = None;
-        } else if self.exchange.lineage.founders.is_none() {
+            self.lineage.founders = None;
+        } else if self.lineage.founders.is_none() {
             let own = self.participant(name, disk);
             let author = own.node;
             let live: Vec<Participant> = peers.iter().map(by_name).chain([own]).collect();
-            self.exchange.lineage.founders = Roster::founding(micros(now)).successor(&live, author, micros(now));
+            self.lineage.founders = Roster::founding(micros(now)).successor(&live, author, micros(now));
         }
     }
 
     pub(crate) fn seat(&self, disk: Option<&Disk>) -> Seat {
-        let version = self.exchange.lineage.roster_version();
+        let version = self.lineage.roster_version();
         let seat = Seat {
             disk: self.saved.id().map(|_| self.saved.record.disk_id()),
             has_failed: disk.is_some_and(|disk| disk.failure.is_some()),
@@ -77,7 +87,7 @@ impl Replica {
     }
 
     /// Records that a round of this node has succeeded under the current roster.
-    pub(crate) fn record_check(&mut self, disk: Option<&Disk>) {
+    pub(super) fn record_check(&mut self, disk: Option<&Disk>) {
         let storage = self.seat(disk).storage();
         self.check = self.roster().map(|roster| Check { roster: roster.version, storage });
         self.may_be_missed = false;
@@ -89,27 +99,53 @@ impl Replica {
         self.may_be_missed |= self.roster().is_some_and(|roster| roster.omits(&by_name(peer)));
     }
 
-    /// Records that a round of a peer has succeeded, unless it has missed this node.
-    pub(crate) fn adopt_check(&mut self, name: &NodeName, disk: Option<&Disk>) {
-        if self.roster().is_some_and(|roster| !roster.omits(&self.participant(name, disk))) {
+    /// Records that this node has rejected keys in a peer's round, whose roster may therefore omit it.
+    pub(crate) const fn missed_round(&mut self) {
+        self.may_be_missed = true;
+    }
+
+    /// Returns `None` if the copy needs no round. `live` has the checksums of the live members, including this node.
+    pub(crate) fn urgency(
+        &self,
+        store: &GossipStore,
+        name: &NodeName,
+        disk: Option<&Disk>,
+        live: &BTreeSet<u32>,
+    ) -> Option<Urgency> {
+        if !self.is_counted(store) {
+            return None;
+        }
+        let is_checked = self.seat(disk).is_checked;
+        let roster = self.roster();
+        if !is_checked && roster.is_some_and(|roster| roster.omits(&self.participant(name, disk))) {
+            return Some(Urgency::AtOnce);
+        }
+        (!is_checked || roster.is_some_and(|roster| roster.lacks_members(live))).then_some(Urgency::InTurn)
+    }
+
+    /// Records that a round of a peer has succeeded under the roster in `lineage`, unless this node has another roster
+    /// or is not in it.
+    pub(crate) fn adopt_check(&mut self, lineage: &Lineage, name: &NodeName, disk: Option<&Disk>) {
+        let is_current = self.lineage.roster_version() == lineage.roster_version();
+        if is_current && self.roster().is_some_and(|roster| !roster.omits(&self.participant(name, disk))) {
             self.record_check(disk);
         }
     }
 
-    /// Returns the roster that belongs on the disk. Names say nothing about the copies that survive a stop of all nodes,
-    /// so the disk keeps the last roster that had disks.
-    pub(crate) fn roster_to_save(&self) -> Option<&Roster> {
+    /// Returns the roster that belongs on the disk. Names say nothing about the copies that survive a stop of all
+    /// nodes, so the disk keeps the last roster that had disks.
+    pub(super) fn roster_to_save(&self) -> Option<&Roster> {
         self.roster().filter(|roster| roster.counts_disks()).or(self.saved.record.lineage.roster.as_ref())
     }
 
     /// Returns `true` if the unloaded disk was passed on, and enough of the disks that have its changes are alive.
-    pub(super) fn is_passed_on(&self, view: View<'_>) -> bool {
+    pub(super) fn is_passed_on(&self, peers: &[Peer], copies: &PeerCopies) -> bool {
         let record = &self.saved.record;
         let Some(own) = record.lineage.valid_roster().filter(|_| record.is_passed_on) else { return false };
-        let of_peers = self.copies.values().filter_map(|copy| copy.report.lineage.valid_roster());
+        let of_peers = copies.values().filter_map(|copy| copy.report.lineage.valid_roster());
         let latest = of_peers.fold(own, |one, other| if other.version > one.version { other } else { one });
 
-        let copies = view.store.peers.iter().filter_map(|peer| Some((peer, self.copies.get(&peer.name)?)));
+        let copies = peers.iter().filter_map(|peer| Some((peer, copies.get(&peer.name)?)));
         let seated = copies.filter(|(_, copy)| copy.report.seat.is_some());
         let participants: Vec<Participant> = seated.map(|(peer, copy)| copy.participant(peer)).collect();
         latest.continues(own) && latest.tally(&participants, &BTreeSet::new()).is_enough()

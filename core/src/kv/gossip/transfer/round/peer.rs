@@ -1,6 +1,6 @@
 //! The part of a round with one peer.
 //!
-//! For each batch of scopes, the node requests summaries, exchanges the keys of the scopes that differ, and then
+//! For each batch of scopes, the node requests summaries, runs a pass for each scope that differs, and then
 //! delivers its lineages. Changes that begin after the summaries may or may not be included.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -8,48 +8,25 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::failures::RETRY_BACKOFF;
-use super::message::{Delivered, Envelope, MAX_SCOPES, Request, Response};
-use super::pass::{Direction, Lineages, Pass};
-use super::replica::{MAX_ATTEMPTS, Replica};
-use super::too_old;
 use crate::clock::Now;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::Disk;
-use crate::kv::gossip::durability::roster::Participant;
+use crate::kv::gossip::durability::local_copy::succession::{Attendance, Effort};
 use crate::kv::gossip::state::peers::Peer;
+use crate::kv::gossip::transfer::failures::RETRY_BACKOFF;
+use crate::kv::gossip::transfer::message::{Delivered, Envelope, MAX_SCOPES, Request, Response};
+use crate::kv::gossip::transfer::pass::{Direction, Lineages, Pass};
+use crate::kv::gossip::transfer::replica::{MAX_ATTEMPTS, Replica};
+use crate::kv::gossip::transfer::too_old;
 
 /// A request that takes longer than this to fail is not repeated.
 const QUICK_FAILURE: Duration = Duration::from_secs(1);
 
-/// What the visits of a round do beyond fetching keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Effort {
-    /// Nothing.
-    Fetch,
-    /// Sends the keys that the peer lacks.
-    Exchange,
-    /// Also delivers the roster.
-    Announce,
-    /// Also waits until the peer has saved both.
-    PassOn,
-}
-
-/// A peer's part in the round of one scope.
-#[derive(Clone, Debug)]
-pub(super) struct Attendance {
-    pub(super) participant: Participant,
-    /// Whether the peer waits to hear of a successful round.
-    pub(super) is_unchecked: bool,
-    /// Whether its disk has this node's keys and roster.
-    pub(super) has_saved: bool,
-}
-
 /// See the [module](self).
 #[derive(Debug)]
-pub(super) struct Visit {
-    pub(super) peer: Peer,
+pub(crate) struct PeerRound {
+    pub(crate) peer: Peer,
     effort: Effort,
     /// The scopes that are not done, starting with the current batch.
     remaining: Vec<Scope>,
@@ -88,9 +65,9 @@ struct Attempt {
     failures: u32,
 }
 
-impl Visit {
+impl PeerRound {
     pub(super) fn new(peer: &Peer, scopes: Vec<Scope>, effort: Effort) -> Self {
-        let mut visit = Self {
+        let mut part = Self {
             peer: peer.clone(),
             effort,
             remaining: scopes,
@@ -101,9 +78,9 @@ impl Visit {
             error: None,
         };
         if !peer.pages {
-            visit.fail(too_old::describe(&peer.name));
+            part.fail(too_old::describe(&peer.name));
         }
-        visit
+        part
     }
 
     pub(super) const fn is_done(&self) -> bool {
@@ -114,12 +91,12 @@ impl Visit {
         self.request.as_ref().is_some_and(|request| request.id == Some(id))
     }
 
-    /// Returns the scopes whose summaries the visit is waiting for.
-    pub(super) fn unsummarized(&self) -> Option<&[Scope]> {
+    /// Returns the scopes whose summaries are awaited.
+    pub(crate) fn unsummarized(&self) -> Option<&[Scope]> {
         self.remaining.chunks(MAX_SCOPES).next().filter(|_| !self.batch.has_summaries)
     }
 
-    /// Passes the next request to `send`, which returns its id. Does nothing if the visit must wait.
+    /// Passes the next request to `send`, which returns its id. Does nothing if it must wait.
     pub(super) fn proceed(
         &mut self,
         now: Instant,
@@ -149,15 +126,15 @@ impl Visit {
         Some(Envelope { header, pairs: Bytes::new() })
     }
 
-    /// Ends the visit if the peer has not sent its summaries within `patience`.
-    pub(super) fn give_up_after(&mut self, now: Instant, patience: Duration) {
-        if self.unsummarized().is_some() && self.request.as_ref().is_some_and(|request| request.at + patience <= now) {
+    /// Gives up if the peer has not sent its summaries within `timeout`.
+    pub(super) fn give_up_after(&mut self, now: Instant, timeout: Duration) {
+        if self.unsummarized().is_some() && self.request.as_ref().is_some_and(|request| request.at + timeout <= now) {
             self.fail(format!("{} did not respond in time", self.peer.name));
         }
     }
 
-    /// Repeats a request that got no response, or ends the visit.
-    pub(super) fn request_failed(&mut self, now: Instant, error: &str) {
+    /// Repeats a request that got no response, or gives up.
+    pub(crate) fn request_failed(&mut self, now: Instant, error: &str) {
         let Some(request) = &mut self.request else { return };
         request.failures += 1;
         if request.failures < MAX_ATTEMPTS && now < request.at + QUICK_FAILURE {
@@ -169,7 +146,7 @@ impl Visit {
     }
 
     /// Handles the result of processing a response. After an error, the batch starts again.
-    pub(super) fn response_handled(&mut self, result: Result<(), String>) {
+    pub(crate) fn response_handled(&mut self, result: Result<(), String>) {
         self.request = None;
         if let Err(error) = result {
             self.batch = Batch::default();
@@ -190,7 +167,7 @@ impl Visit {
     }
 
     /// Plans the rest of the batch, once the replicas have received the peer's summaries.
-    pub(super) fn compare(
+    pub(crate) fn compare(
         &mut self,
         now: Now,
         store: &GossipStore,
@@ -206,9 +183,9 @@ impl Visit {
     }
 
     fn compare_scope(&mut self, now: Now, store: &GossipStore, replica: &mut Replica, disk: Option<&Disk>) {
-        let ours = replica.lineage(now, store);
+        let ours = replica.local.current_lineage(now, store);
         let Some(copy) = replica.copies.get(&self.peer.name) else { return };
-        let scope = &replica.scope;
+        let scope = &replica.local.scope;
         let report = &copy.report;
         if report.unloaded.as_ref().is_some_and(|disk| disk.time.is_none() || disk.roster > ours.roster_version()) {
             self.error = Some(format!("{} has not loaded its disk, which may be newer", self.peer.name));
@@ -221,7 +198,7 @@ impl Visit {
         }
 
         // A peer that is catching up fetches its keys itself.
-        let sends = copy.is_served() && self.effort >= Effort::Exchange;
+        let sends = copy.is_served() && self.effort >= Effort::Send;
         // The receipt also shows that the peer has rejected none of the keys.
         if sends && report.seat.is_some() && (self.effort >= Effort::Announce || !copy.is_equal) {
             self.batch.deliveries.push(Delivered {
@@ -229,8 +206,8 @@ impl Visit {
                 lineage: ours.clone(),
                 rejected: report.rejected,
                 is_checked: self.effort >= Effort::Announce
-                    && replica.seat(disk).is_checked
-                    && replica.shortfall.is_none(),
+                    && replica.local.seat(disk).is_checked
+                    && replica.local.shortfall.is_none(),
             });
         }
         if !copy.is_equal && (sends || copy.summary.keys > 0) {
@@ -242,7 +219,7 @@ impl Visit {
     }
 
     /// Handles a response that follows the summaries, after its pairs have been merged.
-    pub(super) fn advance(
+    pub(crate) fn advance(
         &mut self,
         now: Instant,
         store: &GossipStore,
@@ -262,7 +239,7 @@ impl Visit {
             return Err("it may have restarted meanwhile".to_owned());
         }
         if let Some(replica) = replicas.get_mut(scope) {
-            replica.exchange.lineage.absorb(&start.theirs.lineage);
+            replica.local.lineage.absorb(&start.theirs.lineage);
         }
         self.batch.passes.pop_front();
         Ok(())
@@ -272,7 +249,7 @@ impl Visit {
         let mut receipts = response.receipts.iter();
         for delivered in std::mem::take(&mut self.batch.deliveries) {
             let receipt = receipts.next().ok_or("the response does not match the request")?;
-            let known = replicas.get(&delivered.scope).and_then(|replica| replica.exchange.lineage.roster_version());
+            let known = replicas.get(&delivered.scope).and_then(|replica| replica.local.lineage.roster_version());
             // That roster may list a node that is about to leave.
             if receipt.roster > known && self.restarts + 1 < MAX_ATTEMPTS {
                 return Err("its roster has changed meanwhile".to_owned());
