@@ -33,7 +33,7 @@ pub(crate) struct Lineage {
     /// When the oldest copy that this one has met was created, if that is known.
     #[prost(int64, optional, tag = "4")]
     pub(crate) began: Option<i64>,
-    /// The disks that count. `None` until the scope has had keys, and before release 0.1.5.
+    /// The disks that count. `None` until the scope has had keys, and in stored data before format 7.
     #[prost(message, optional, tag = "5")]
     pub(crate) roster: Option<Roster>,
     /// Until there is a roster, the members that were alive when the scope got its first keys. More than half of them

@@ -38,20 +38,19 @@ pub struct Record {
     /// What remained of the hold on the expiry of removals, in seconds.
     #[prost(uint64, tag = "10")]
     pub(crate) hold_secs: u64,
-    /// `None` before release 0.1.4.
+    /// `None` in stored data of format 5.
     #[prost(message, optional, tag = "11")]
     pub(crate) limits: Option<Limits>,
     /// The open doubts about the scope. They are written with the keys, so no crash separates them.
     #[prost(message, required, tag = "12")]
     pub(crate) doubts: DoubtRecord,
-    /// The id of the run at `time`, or 0 before release 0.1.4.
+    /// The id of the run at `time`, or 0 in stored data of format 5.
     #[prost(fixed64, tag = "13")]
     pub(crate) run: u64,
     /// The copy's first id, if `id` has changed since.
     #[prost(fixed64, optional, tag = "14")]
     pub(crate) first_id: Option<u64>,
-    /// Whether the node has left, and enough disks of the saved roster have saved all its changes. Earlier releases
-    /// drop this field when they write the record.
+    /// Whether the node has left, and enough disks of the saved roster have saved all its changes.
     #[prost(bool, tag = "15")]
     pub(crate) is_passed_on: bool,
 }

@@ -57,10 +57,10 @@ pub(crate) struct Report {
     /// The number of pairs in pages that the node has rejected since it started.
     #[prost(uint64, tag = "4")]
     pub(crate) rejected: u64,
-    /// The id of the copy's run. `None` before release 0.1.4.
+    /// The id of the copy's run. `None` from a node that has no copy.
     #[prost(fixed64, optional, tag = "5")]
     pub(crate) run: Option<u64>,
-    /// `None` before release 0.1.5, and from a node that has registered a wider scope.
+    /// `None` from a node that has no copy, or has registered a wider scope.
     #[prost(message, optional, tag = "6")]
     pub(crate) seat: Option<Seat>,
 }

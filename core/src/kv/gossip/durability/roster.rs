@@ -10,8 +10,8 @@
 //! The first round needs more than half of the *founders*: the members that were alive when the scope got its first
 //! keys. A node that is cut off or killed before that round would otherwise found a roster of its own.
 //!
-//! A fleet without disks counts names. So does a fleet for its members of earlier releases, which do not identify their
-//! disks.
+//! A fleet without disks counts names. So does a fleet for the members that do not identify their disks, because they
+//! have registered a wider scope.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeSet;
@@ -141,7 +141,7 @@ impl Roster {
         Self { version: Version { founded: unix_micros, ..Version::default() }, ..Self::default() }
     }
 
-    /// Returns a roster that counts the names in one of release 0.1.4.
+    /// Returns a roster that counts the names in a stored one of format 6.
     pub(crate) fn converting(legacy: &LegacyRoster, unix_micros: i64) -> Self {
         // No disk is known to have the id 0.
         let member =
@@ -185,8 +185,8 @@ impl Roster {
         self.version.founded == earlier.version.founded && self.loss_accepted == earlier.loss_accepted
     }
 
-    /// Counts the participants. A member of an earlier release runs no round when it leaves, so those that count by
-    /// their names are left out if their nodes are in `left`.
+    /// Counts the participants. A member that counts by its name may have left without a round for this scope, so it is
+    /// left out if its node is in `left`.
     pub(crate) fn tally(&self, participants: &[Participant], left: &BTreeSet<u32>) -> Tally {
         let mut tally = Tally::default();
         for member in &self.members {
@@ -243,7 +243,7 @@ fn next_members(participants: &[Participant]) -> Option<Vec<Member>> {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
     present: usize,
-    /// The names of the members whose nodes did not take part. Release 0.1.4 recorded none, so they may be empty.
+    /// The names of the members whose nodes did not take part. Format 6 stored none, so they may be empty.
     absent: Vec<String>,
     /// The names of the nodes that took part without the disk that counts.
     replaced: Vec<String>,

@@ -85,8 +85,8 @@ pub struct Replaced {
 pub struct Row {
     /// The key.
     pub key: Arc<str>,
-    /// A further encoded pair with the key's tombstones that belong to no content. Earlier releases would reject it, so
-    /// it must be stored where they do not look, and read after the key's own pair.
+    /// A further encoded pair with the key's tombstones that belong to no content. It must be stored apart, and
+    /// read after the key's own pair.
     pub keyless: Option<Bytes>,
     pub(crate) route: Arc<Route>,
     pub(crate) slot: Option<Slot>,

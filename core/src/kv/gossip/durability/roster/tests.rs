@@ -52,7 +52,7 @@ fn names_count_only_if_no_disk_stays() {
 }
 
 #[test]
-fn a_member_of_an_earlier_release_stops_counting_when_it_has_left() {
+fn a_member_without_a_known_disk_stops_counting_when_it_has_left() {
     let participants = [node(1, Storage::Disk(1)), node(2, Storage::UnknownDisk)];
     let roster = roster_of(&participants);
     assert!(roster.tally(&participants[..1], &[2].into()).is_enough());
