@@ -349,12 +349,6 @@ problem_codes! {
             problem clears after ten minutes.",
         remedy: "Check the application's log, or raise `hand_over_timeout`.",
     }
-    HandOverPanicked = "hand_over_panicked" {
-        explanation: "The application's function that [moves data to new owners](replication.md#hand-over-data) \
-            panicked. The instance joined or left anyway, so the new owners may lack data. The problem clears after \
-            ten minutes.",
-        remedy: "Find the panic in the application's log, and fix its cause.",
-    }
     HeartbeatsLate = "heartbeats_late" {
         explanation: "The instances in the message are running, but their heartbeats expire before the next one \
             arrives. This node counts them as unhealthy some or all of the time. The problem begins after three such \
