@@ -6,7 +6,6 @@ pub(crate) mod catch_up;
 pub(crate) mod client;
 pub(crate) mod confirmations;
 pub(crate) mod disk;
-mod omitted_keys;
 pub(crate) mod propagation;
 pub(crate) mod removals;
 mod report;
@@ -105,10 +104,6 @@ impl Gossip {
             this.timer.fired();
             let now = this.shared.now();
             this.shared.store().handle(now, Input::Tick);
-            if let Some(room) = this.shared.left_out.recheck_due(now.mono) {
-                let (answer, _) = tokio::sync::oneshot::channel();
-                this.backlog.extend([Job::LocalState { room, ours: true, pages: false, encoded: None, answer }]);
-            }
             this.work(ctx);
         });
     }
@@ -123,10 +118,6 @@ impl Gossip {
 
         let local = &self.membership.local.name;
         let peers = transfers::peers(&self.members, local);
-        if peers.iter().all(|peer| peer.pages) {
-            self.shared.left_out.clear(&self.shared.events);
-        }
-
         let now = self.shared.now();
         let mut store = self.shared.store();
         store.set_fleet(now, removals::fleet(&self.members, local));

@@ -14,12 +14,11 @@ use annulus::{JSON_PREFIX, Node, NodeEvent};
 use annulus_core::kv::gossip::{GossipConfig, GossipStore, Input, Output};
 use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::kv::types::lww_map::LWW_MAP_CODEC;
-use annulus_core::swim::Trailer;
 use annulus_core::test_support::growth::assert_near_linear;
-use annulus_core::wire::message::{PushNode, PushPull, StreamMessage};
+use annulus_core::wire::message::StreamMessage;
 use annulus_core::wire::{PacketOptions, encode_request};
 use annulus_testkit::checks::workload::Workload;
-use annulus_testkit::cluster::fleet::{self, Fleet, is_complete, until, until_with_state};
+use annulus_testkit::cluster::fleet::{self, Fleet, is_complete, until};
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::io::AsyncWriteExt as _;
@@ -198,12 +197,6 @@ async fn large_updates_from_an_unknown_peer_cause_no_suspicion() {
     fleet.stop().await;
 }
 
-/// Returns the keys that the node omits from push/pull.
-fn left_out(node: &Node) -> Vec<String> {
-    let problems = node.problems().into_iter().filter(|problem| problem.code == "push_pull_left_out");
-    problems.map(|problem| problem.subject).collect()
-}
-
 async fn blob(node: &Node, key: &str) -> usize {
     let Some(entry) = node.store().get(key).await.unwrap() else { return 0 };
     entry.value.downcast_ref::<Map>().unwrap().get("blob").map_or(0, String::len)
@@ -297,7 +290,7 @@ mod slow {
         });
         assert_near_linear("a push/pull without room for all", [250, 500, 1000], |size| {
             let here = full(size, Now::read());
-            Box::new(move || assert!(here.local_state_within(30 * size, true).left_out.len() > size / 4))
+            Box::new(move || assert!(here.local_state_within(30 * size, true).len() <= 30 * size))
         });
         assert_near_linear("a list, and forgetting tombstones", [250, 500, 1000], |size| {
             let now = Now::read();
@@ -314,7 +307,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn values_beyond_a_push_pull_arrive_in_pages_and_are_reported_only_beside_an_older_member() {
+    async fn values_beyond_a_push_pull_arrive_in_pages() {
         const MIB: usize = 1 << 20;
         let mut fleet = Fleet::empty(|_, config| {
             config.memberlist.probe_interval = Some(MINUTE);
@@ -327,11 +320,10 @@ mod slow {
         };
         start(&mut fleet, 1).await;
         let one = fleet.nodes[0].clone();
-        // Make `big/c` slightly larger than the others, so that it is the one omitted from push/pull. The node has no
-        // peers yet, so no value is broadcast.
-        for (key, size) in [("big/a", 9 * MIB), ("big/b", 9 * MIB), ("big/c", 9 * MIB + 100)] {
+        // The node has no peers yet, so no value is broadcast.
+        for key in ["big/a", "big/b", "big/c"] {
             let mut map = Map::new();
-            map.insert(Now::read(), "blob", "x".repeat(size));
+            map.insert(Now::read(), "blob", "x".repeat(9 * MIB));
             let value = Value::new(map);
             one.store().cas(key, Box::new(move |_| CasAction::Write(value.clone()))).await.unwrap();
         }
@@ -340,32 +332,7 @@ mod slow {
         start(&mut fleet, 2).await;
         fleet.complete().await;
         let two = fleet.nodes[1].clone();
-        assert_eq!(blob(&two, "big/a").await + blob(&two, "big/b").await + blob(&two, "big/c").await, 27 * MIB + 100);
-        assert!(left_out(&one).is_empty());
-
-        // An older member joins. It stays alive, because probes are too rare to notice that it never responds.
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let older = PushNode {
-            name: "older".into(),
-            port: listener.local_addr().unwrap().port(),
-            meta: Trailer { own_types: true, ..Trailer::default() }.around(&Bytes::new()),
-            ..one.members().list[0].to_push_node()
-        };
-        let join = StreamMessage::PushPull(PushPull { join: true, nodes: vec![older], ..PushPull::default() });
-        let mut stream = tokio::net::TcpStream::connect(one.gossip_addr().unwrap()).await.unwrap();
-        stream.write_all(&encode_request(&join, &PacketOptions::default(), &mut rand::rng())).await.unwrap();
-        until_with_state("the largest is named", || one.problems(), async || left_out(&one) == ["big/c"]).await;
-        let problem = one.problems().into_iter().find(|problem| problem.subject == "big/c").unwrap();
-        assert!(problem.text.contains("push/pull") && problem.text.contains("9437"), "{problem}");
-
-        // Shrinking another value makes room for it.
-        let smaller = |current: Option<&Value>| {
-            let mut map = current.unwrap().downcast_ref::<Map>().unwrap().clone();
-            map.remove(Now::read(), "blob");
-            CasAction::Write(Value::new(map))
-        };
-        one.store().cas("big/a", Box::new(smaller)).await.unwrap();
-        until_with_state("nothing is left out", || one.problems(), async || left_out(&one).is_empty()).await;
+        assert_eq!(blob(&two, "big/a").await + blob(&two, "big/b").await + blob(&two, "big/c").await, 27 * MIB);
         fleet.stop().await;
     }
 

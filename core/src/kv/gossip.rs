@@ -44,7 +44,7 @@ use std::time::Instant;
 use self::merge::combine;
 use self::merge::commit::Committed;
 pub use self::merge::recreation::MergingPeers;
-pub use self::message::{GossipConfig, GossipStats, Input, KeyInfo, LeftOut, LocalState, Output};
+pub use self::message::{GossipConfig, GossipStats, Input, KeyInfo, Output};
 use self::repair::compact::ComparisonSchedule;
 use self::repair::digests::Digests;
 use self::repair::fallback::Fallback;

@@ -494,13 +494,6 @@ problem_codes! {
         alert: "AnnulusStoreFailure",
         not_ready: "once the node's own instance is unhealthy",
     }
-    PushPullLeftOut = "push_pull_left_out" {
-        explanation: "The stored values exceed the 20 MiB limit of a full state exchange (push/pull); with encryption, \
-            the member list also counts towards that limit. The key in the subject is left out, so a member of a \
-            release before 0.1.3 may lack it after a restart. Later releases fetch values in pages. An empty subject \
-            means that further keys are left out. Rings are never left out.",
-        remedy: "Upgrade all members, or shrink or delete large values.",
-    }
     ReadOnlyFileNotUsed = "read_only_file_not_used" {
         explanation: "The node could not read its saved read-only flag at startup, so an instance that was being \
             drained may accept writes. The problem clears after ten minutes.",

@@ -151,13 +151,8 @@ impl Backlog {
                 }
                 let state =
                     if pages { store.local_state_beside_pages(room) } else { store.local_state_within(room, ours) };
-                if ours && !pages {
-                    shared.left_out.report(&shared.events, store, &state.left_out, room);
-                }
-                // The periodic size check also requests the state, but drops its receiver. The send then fails, so the
-                // state is not counted as sent to a peer.
-                if answer.send(state.bytes.clone()).is_ok() {
-                    store.state_sent(now, &state.bytes);
+                if answer.send(state.clone()).is_ok() {
+                    store.state_sent(now, &state);
                 }
                 None
             }

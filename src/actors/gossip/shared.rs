@@ -18,7 +18,6 @@ use super::candidates::Candidates;
 use super::catch_up::CatchUp;
 use super::confirmations::{Confirmation, Confirmations};
 use super::disk::DiskLink;
-use super::omitted_keys::LeftOutKeys;
 use super::sending::Sending;
 use super::undecodable_keys::UndecodableKeys;
 use super::{removals, report};
@@ -62,8 +61,6 @@ pub(crate) struct GossipShared {
     pub(crate) needs_full_encoding: Arc<AtomicBool>,
     /// The members that merge the old content of a recreated key.
     pub(crate) merging_peers: Arc<Mutex<MergingPeers>>,
-    /// Keys that did not fit in the last push/pull.
-    pub(crate) left_out: LeftOutKeys,
     undecodable: UndecodableKeys,
     /// Counts whether updates arrive by broadcast or by push/pull.
     pub(crate) news: Arc<UpdateSources>,
@@ -105,7 +102,6 @@ impl GossipShared {
             disk_status: Mutex::default(),
             needs_full_encoding: Arc::new(AtomicBool::new(true)),
             merging_peers: Arc::new(Mutex::new(MergingPeers::Annulus)),
-            left_out: LeftOutKeys::default(),
             undecodable: UndecodableKeys::default(),
             news: Arc::new(UpdateSources::new(node)),
             cas: CasCounts::default(),

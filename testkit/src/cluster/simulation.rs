@@ -227,7 +227,7 @@ impl LargeCluster {
                 self.send(to, bytes.map_or(0, |bytes| bytes.len()), Input::StreamReply { exchange, result });
             }
             Output::NeedUserState { exchange, room, own_types: ours, .. } => {
-                swim.handle(now, Input::UserState { exchange, bytes: store.local_state_within(room, ours).bytes });
+                swim.handle(now, Input::UserState { exchange, bytes: store.local_state_within(room, ours) });
             }
             Output::RemoteState { bytes, join } => store.handle(now, gossip::Input::RemoteState { bytes, join }),
             Output::UserMessage { bytes } => store.handle(now, gossip::Input::UserMessage(bytes)),

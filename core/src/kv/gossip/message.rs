@@ -197,25 +197,6 @@ pub enum Output {
     },
 }
 
-/// The state that a node sends in a push/pull; see
-/// [`GossipStore::local_state_within`](super::GossipStore::local_state_within).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LocalState {
-    /// The user state.
-    pub bytes: Bytes,
-    /// Keys that did not fit, largest first.
-    pub left_out: Vec<LeftOut>,
-}
-
-/// A key that does not fit in a push/pull. Its changes are still broadcast.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeftOut {
-    /// The key.
-    pub key: Arc<str>,
-    /// The size of its encoded pair, in bytes.
-    pub size: usize,
-}
-
 /// Counters since the store was created, and two gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GossipStats {

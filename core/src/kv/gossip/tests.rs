@@ -380,6 +380,20 @@ fn the_description_shows_sizes_and_deleted_keys() {
 }
 
 #[test]
+fn a_state_within_a_limit_omits_the_largest_values() {
+    let now = start();
+    let mut here = store();
+    insert(&mut here, now, "app/large", &"a".repeat(2000), 1);
+    insert(&mut here, now, "app/small", "a", 1);
+    let whole = here.local_state();
+    assert_eq!(here.local_state_within(whole.len(), true), whole);
+
+    let mut there = store();
+    there.handle(now, Input::RemoteState { bytes: here.local_state_within(whole.len() - 1, true), join: true });
+    assert!(there.get("app/small").is_some() && there.get("app/large").is_none());
+}
+
+#[test]
 fn annulus_only_types_go_only_to_annulus_peers_unless_own_types_to_all() {
     for own_types_to_all in [false, true] {
         let config = GossipConfig { own_types_to_all, ..GossipConfig::default() };
@@ -387,7 +401,7 @@ fn annulus_only_types_go_only_to_annulus_peers_unless_own_types_to_all() {
         insert(&mut store, start(), KEY, "a", 1);
         let (broadcasts, _) = outputs(&mut store);
         assert_eq!(broadcasts[0].annulus_only, !own_types_to_all);
-        assert_eq!(store.local_state_within(usize::MAX, false).bytes.is_empty(), !own_types_to_all);
-        assert!(!store.local_state_within(usize::MAX, true).bytes.is_empty());
+        assert_eq!(store.local_state_within(usize::MAX, false).is_empty(), !own_types_to_all);
+        assert!(!store.local_state_within(usize::MAX, true).is_empty());
     }
 }

@@ -7,12 +7,11 @@ use bytes::{Bytes, BytesMut};
 
 use super::Sender;
 use crate::clock::Now;
-use crate::cold::ColdSort as _;
 use crate::kv::codec::Route;
 use crate::kv::gossip::merge::keyless::with_keyless;
 use crate::kv::gossip::merge::outcome::{Outcome, Rejection, Source};
 use crate::kv::gossip::state::slot::Slot;
-use crate::kv::gossip::{Contents, GossipStore, LeftOut, LocalState};
+use crate::kv::gossip::{Contents, GossipStore};
 use crate::kv::pair::{ExtendedPair, STATE_FRAME, StatePairs, append_state, read_state};
 
 /// The unmerged remainder of a peer's state. See [`GossipStore::begin_state`].
@@ -80,7 +79,7 @@ impl GossipStore {
     /// [`GossipStore::local_state_within`].
     #[must_use]
     pub fn local_state(&self) -> Bytes {
-        self.local_state_within(usize::MAX, true).bytes
+        self.local_state_within(usize::MAX, true)
     }
 
     /// Returns the user state for a push/pull, limited to `limit` bytes because peers reject a larger state entirely.
@@ -89,14 +88,14 @@ impl GossipStore {
     /// [Priority values](crate::kv::Codec::goes_first) come first, then the rest by size and name. If anything is left
     /// out, it is therefore the largest values.
     #[must_use]
-    pub fn local_state_within(&self, limit: usize, ours: bool) -> LocalState {
+    pub fn local_state_within(&self, limit: usize, ours: bool) -> Bytes {
         self.sender().state_of(limit, |route| ours || !self.config.is_annulus_only(route))
     }
 
     /// Like [`GossipStore::local_state_within`], for a peer that [transfers pages](crate::kv::gossip::transfer). The
     /// application's values are included only if they are few, so that rings never wait for them.
     #[must_use]
-    pub fn local_state_beside_pages(&self, limit: usize) -> LocalState {
+    pub fn local_state_beside_pages(&self, limit: usize) -> Bytes {
         let are_few = {
             let state = self.contents.lock();
             let values = state.entries.iter().filter(|(_, slot)| slot.route().holds_values());
@@ -124,22 +123,18 @@ impl GossipStore {
 }
 
 impl Sender<'_> {
-    fn state_of(&self, limit: usize, is_wanted: impl Fn(&Route) -> bool) -> LocalState {
+    fn state_of(&self, limit: usize, is_wanted: impl Fn(&Route) -> bool) -> Bytes {
         let keys = self.contents.wanted_keys(is_wanted);
         let mut pairs: Vec<ExtendedPair> = keys.iter().filter_map(|key| self.shared_pair(key)).collect();
         pairs.sort_by_cached_key(|pair| (!self.codecs.goes_first(&pair.key), pair.size(), pair.key.clone()));
 
         let mut state = BytesMut::new();
-        let mut left_out = Vec::new();
         for pair in pairs {
-            let size = pair.size();
-            let fits = state.len().saturating_add(STATE_FRAME).saturating_add(size) <= limit;
-            if !(fits && append_state(&mut state, &pair.to_bytes())) {
-                left_out.push(LeftOut { key: pair.key.as_str().into(), size });
+            if state.len().saturating_add(STATE_FRAME).saturating_add(pair.size()) <= limit {
+                append_state(&mut state, &pair.to_bytes());
             }
         }
-        left_out.cold_sort_by(|a, b| b.size.cmp(&a.size).then_with(|| b.key.cmp(&a.key)));
-        LocalState { bytes: state.freeze(), left_out }
+        state.freeze()
     }
 
     /// Returns the pair that peers get for a key, and caches its encoding.
