@@ -10,8 +10,8 @@ use crate::wire::{NodeName, node_checksum};
 pub struct Peer {
     /// The member's name.
     pub name: NodeName,
-    /// Whether the member [transfers values in pages](crate::kv::gossip::transfer) and acknowledges comparisons.
-    /// Releases before 0.1.3 do neither.
+    /// Whether the member [transfers values in pages](crate::kv::gossip::transfer). A member that does not
+    /// announce this is too old to catch up from.
     pub pages: bool,
     /// Whether the member supports the compact encoding.
     pub compact: bool,
