@@ -225,27 +225,57 @@ fn the_folders_of_the_gossip_store_import_in_one_direction() {
     }
 }
 
-/// An import through the re-exports in `migration.rs` fails too, because it would hide its layer.
 #[test]
 fn the_folders_of_the_migration_import_in_one_direction() {
-    let root = annulus_testkit::root().join("core/src/migration");
+    let imports = check_order("migration", &MIGRATION_LAYERS);
+    assert!(imports > 100, "only {imports} imports were found: the import scanner is probably broken");
+}
+
+/// The modules of `core/src/guide`, from the bottom. Each may import only those before it.
+const GUIDE_LAYERS: &[&str] = &[
+    "summary",
+    "progress",
+    "participants",
+    "epoch",
+    "chain",
+    "follower",
+    "gates",
+    "ack",
+    "waits",
+    "last_check",
+    "verdict",
+    "advance",
+    "leader",
+    "coordinator",
+];
+
+#[test]
+fn the_modules_of_the_guide_import_in_one_direction() {
+    let imports = check_order("guide", GUIDE_LAYERS);
+    assert!(imports > 30, "only {imports} imports were found: the import scanner is probably broken");
+}
+
+/// Checks that each of the `layers` of a module of the core imports only those before it, and returns the number of
+/// imports. An import through the module's re-exports fails too, because it would hide its layer.
+fn check_order(module: &str, layers: &[&str]) -> usize {
+    let root = annulus_testkit::root().join("core/src").join(module);
     let mut imports = 0;
-    for (level, layer) in MIGRATION_LAYERS.into_iter().enumerate() {
+    for (level, layer) in layers.iter().enumerate() {
         for file in files_of(&root, layer).into_iter().filter(|file| !file.ends_with("tests.rs")) {
             let depth = file.strip_prefix(&root).unwrap().components().count();
-            let ways_to_root = ["crate::migration::".to_owned(), "super::".repeat(depth)];
+            let ways_to_root = [format!("crate::{module}::"), "super::".repeat(depth)];
             for line in fs::read_to_string(&file).unwrap().lines() {
                 let Some((_, path)) = line.split_once("use ").filter(|_| !line.starts_with([' ', '/'])) else {
                     continue;
                 };
                 let Some(path) = ways_to_root.iter().find_map(|way| path.strip_prefix(way)) else { continue };
                 let folder = path.split("::").next().unwrap();
-                assert!(MIGRATION_LAYERS[..=level].contains(&folder), "{}: {line}", file.display());
+                assert!(layers[..=level].contains(&folder), "{}: {line}", file.display());
                 imports += 1;
             }
         }
     }
-    assert!(imports > 100, "only {imports} imports were found: the import scanner is probably broken");
+    imports
 }
 
 /// Returns the file of a module in `root`, and those of its children.

@@ -26,6 +26,17 @@
 //!
 //! The alternative would be to rank the two decisions and have every node switch to the higher one. The model shows
 //! that this can leave nodes two stages apart.
+//!
+//! # Modules
+//! Each module imports only those before it. `tests/repo.rs` checks the order.
+//!
+//! | Layer | Modules |
+//! |---|---|
+//! | Helpers | `summary`, `progress`, `participants` |
+//! | Decisions | `epoch`, `chain` |
+//! | Following | `follower`, `gates`, `ack` |
+//! | Leading | `waits`, `last_check`, `verdict`, `advance`, `leader` |
+//! | Both roles | `coordinator` |
 
 mod ack;
 mod advance;
@@ -42,20 +53,20 @@ mod summary;
 #[cfg(test)]
 mod tests;
 mod verdict;
+mod waits;
 
 pub use self::ack::{Ack, Fleet, compare_nodes};
 pub use self::advance::{Next, advance, retarget};
 pub use self::chain::{Break, Chain};
 pub use self::coordinator::{
     Adopted, Coordinator, CoordinatorConfig, Decision, MirrorSettings, NotStarted, Order, Proposal,
-    check_not_rolling_back, check_sequence, starts_another,
+    check_not_rolling_back, check_sequence,
 };
-pub use self::epoch::{Epoch, EpochId, Stage, Step, UnknownStage};
+pub use self::epoch::{Epoch, EpochId, Stage, Step, UnknownStage, starts_another};
 pub use self::follower::{Follower, FollowerState};
 pub use self::gates::reached;
 pub use self::last_check::LastCheck;
 pub use self::leader::{Countdown, Leader, Patience};
+pub use self::summary::summarize;
 pub use self::verdict::StepCheck;
 pub use crate::migration::gates::rings::{RingGates, RingObservation};
-
-pub use self::summary::summarize;

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::coordinator::starts_another;
-use super::epoch::{Epoch, EpochId, Stage, Step};
+use super::epoch::{Epoch, EpochId, Stage, Step, starts_another};
 use super::follower::Follower;
 use super::gates::{closed, reached, reached_under};
 use super::summary::{NOT_ANSWERED, summarize};
@@ -206,4 +205,9 @@ impl Ack {
         let held: Vec<String> = self.blocking_gates(epoch).map(describe).collect();
         (!held.is_empty()).then(|| held.join("; "))
     }
+}
+
+/// Returns a message if the node that sent `ack` is not at `stage`.
+pub(super) fn stage_mismatch(ack: &Ack, stage: Stage) -> Option<String> {
+    (ack.stage != stage).then(|| format!("still at {}, not at {stage}", ack.stage))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::ack::{Ack, Fleet};
+use super::ack::{Ack, Fleet, stage_mismatch};
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::verdict::{StepCheck, describe};
 use crate::kv::StoreNames;
@@ -133,10 +133,6 @@ pub(super) fn without_departed(id: &EpochId, latest: &Epoch, has_left: impl Fn(&
 /// Returns whether `one` is a different decision with the same number as `id`.
 fn is_conflicting(one: &EpochId, id: &EpochId) -> bool {
     one.number == id.number && one != id
-}
-
-pub(super) fn stage_mismatch(ack: &Ack, stage: Stage) -> Option<String> {
-    (ack.stage != stage).then(|| format!("still at {}, not at {stage}", ack.stage))
 }
 
 /// Returns the decision that changes the fleet's goal to `goal`.

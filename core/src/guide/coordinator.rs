@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use self::leading::{Decision, Proposal};
-pub use self::order::{NotStarted, Order, check_not_rolling_back, check_sequence, starts_another};
+pub use self::order::{NotStarted, Order, check_not_rolling_back, check_sequence};
 use super::ack::{Ack, Fleet, compare_nodes};
 use super::chain::Chain;
 use super::epoch::{Epoch, EpochId, Stage};

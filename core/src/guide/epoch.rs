@@ -205,3 +205,12 @@ impl Epoch {
         self.releases && self.step == Step::Rest && self.stage == self.goal
     }
 }
+
+/// Returns whether `latest` finished a migration, and an order for `goal` starts another on a node with these `stores`:
+/// between other stores, or in the opposite direction.
+#[must_use]
+pub fn starts_another(latest: &Epoch, stores: (StoreKind, StoreKind), goal: Stage) -> bool {
+    let is_same = stores == (latest.from, latest.to);
+    let is_opposite = stores == (latest.to, latest.from);
+    latest.stage == Stage::Clean && !is_same && (!is_opposite || goal < Stage::Sealed)
+}

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::ack::Fleet;
-use super::advance::stage_mismatch;
+use super::ack::{Fleet, stage_mismatch};
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::summary::{NOT_ANSWERED, summarize};
 use crate::kv::{StoreKind, StoreNames};

@@ -9,9 +9,12 @@ use std::time::{Duration, Instant};
 
 use super::Coordinator;
 use crate::clock::Now;
-use crate::guide::advance::without_departed;
+use crate::guide::ack::Fleet;
+use crate::guide::advance::{Next, without_departed};
+use crate::guide::chain::Chain;
+use crate::guide::epoch::{Epoch, EpochId, Stage, Step};
 use crate::guide::last_check::LastCheck;
-use crate::guide::{Chain, Countdown, Epoch, EpochId, Fleet, Leader, Next, Stage, Step};
+use crate::guide::leader::{Countdown, Leader};
 use crate::kv::Mergeable as _;
 use crate::kv::{StoreKind, StoreNames};
 use crate::migration::{Gate, ParityReport, Progress};

@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Coordinator, Proposal};
-use crate::guide::{Ack, Epoch, EpochId, Fleet, Stage, Step, reached, retarget, summarize};
-use crate::kv::StoreKind;
+use crate::guide::ack::{Ack, Fleet};
+use crate::guide::advance::retarget;
+use crate::guide::epoch::{Epoch, EpochId, Stage, Step, starts_another};
+use crate::guide::gates::reached;
+use crate::guide::summary::summarize;
 use crate::migration::MigrationStatus;
 
 /// An operator's request to move the fleet to a stage.
@@ -65,15 +68,6 @@ pub fn check_not_rolling_back(latest: &Epoch, goal: Stage) -> Result<(), String>
         return Err("the fleet is rolling back to the old store. Run `annulus migrate flip` first".to_owned());
     }
     Ok(())
-}
-
-/// Returns whether `latest` finished a migration, and an order for `goal` starts another on a node with these `stores`:
-/// between other stores, or in the opposite direction.
-#[must_use]
-pub fn starts_another(latest: &Epoch, stores: (StoreKind, StoreKind), goal: Stage) -> bool {
-    let is_same = stores == (latest.from, latest.to);
-    let is_opposite = stores == (latest.to, latest.from);
-    latest.stage == Stage::Clean && !is_same && (!is_opposite || goal < Stage::Sealed)
 }
 
 impl Coordinator {
