@@ -56,6 +56,7 @@ mod route;
 pub mod server;
 mod sse;
 mod state;
+mod store_fields;
 pub mod types;
 mod until_ready;
 

@@ -224,7 +224,7 @@ pub mod kv {
         Admitted, BoxFuture, CasAction, CasFn, CasOutcome, CborCodec, Changed, Codec, CodecError, Codecs, Counter,
         Decide, Entry, FailedServer, InvalidStoreName, Joined, KeyChange, Known, Kv, LwwMap, LwwRegister, LwwSet,
         LwwValue, MergeMap, MergeValue, Mergeable, PrefixWatch, Refused, SharedStore, Store, StoreError, StoreKind,
-        StoreName, StoreNames, TypeMismatch, UpdateError, Value, ValueError, ValueSize, Watch,
+        StoreName, TypeMismatch, UpdateError, Value, ValueError, ValueSize, Watch,
     };
     pub use annulus_core::names::UnknownName;
 }

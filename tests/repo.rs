@@ -236,6 +236,7 @@ const GUIDE_LAYERS: &[&str] = &[
     "summary",
     "progress",
     "participants",
+    "placeholders",
     "epoch",
     "chain",
     "follower",

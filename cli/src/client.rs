@@ -12,10 +12,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use annulus::http::types::{Failure, Index, MemberState, MembershipStatus};
-use annulus::kv::{StoreKind, StoreName, StoreNames};
+use annulus_core::guide::placeholders::restore_names;
 use anyhow::{Context, bail};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use reqwest::header::CONTENT_TYPE;
+use reqwest::header::{CONTENT_TYPE, USER_AGENT};
 use reqwest::{Method, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use serde::{Serialize, Serializer};
@@ -114,24 +114,6 @@ struct Body {
 pub(crate) struct ApiResponse<T> {
     json: Value,
     read: T,
-}
-
-impl<T> ApiResponse<T> {
-    /// Returns the name of the store that this response reports as `kind`.
-    pub(crate) fn store_name(&self, kind: StoreKind) -> StoreName {
-        self.store_names().of(kind)
-    }
-
-    /// Returns the table that maps this response's placeholder `StoreKind` values to the names of custom stores.
-    pub(crate) fn store_names(&self) -> StoreNames {
-        self.store_names_in("")
-    }
-
-    /// Like [`Self::store_names`], for the object at a JSON pointer.
-    pub(crate) fn store_names_in(&self, pointer: &str) -> StoreNames {
-        let names = self.json.pointer(&format!("{pointer}/store_names"));
-        names.and_then(|names| serde_json::from_value(names.clone()).ok()).unwrap_or_default()
-    }
 }
 
 impl<T> Deref for ApiResponse<T> {
@@ -297,9 +279,10 @@ impl Client {
     }
 
     fn parse<T: DeserializeOwned>(&self, text: &[u8]) -> anyhow::Result<ApiResponse<T>> {
-        let json = envelope::parse(text).with_context(|| {
+        let mut json = envelope::parse(text).with_context(|| {
             format!("{} did not answer with JSON; is it an annulus node, with its API at this path?", self.url)
         })?;
+        restore_names(&mut json);
         let read = T::deserialize(&json);
         let read = read.with_context(|| {
             format!("unexpected response from {}; does the node run another version of annulus?", self.url)
@@ -337,7 +320,8 @@ impl Client {
 
     /// Sends a request. A status other than 2xx becomes an error with the node's message.
     async fn send(&self, method: Method, path: &str, body: Option<Body>) -> anyhow::Result<Response> {
-        let mut request = self.endpoint.request(method, path);
+        let mut request =
+            self.endpoint.request(method, path).header(USER_AGENT, concat!("annulus/", env!("CARGO_PKG_VERSION")));
         if let Some(Body { content_type, bytes }) = body {
             request = request.header(CONTENT_TYPE, content_type).body(bytes);
         }

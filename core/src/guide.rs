@@ -32,7 +32,7 @@
 //!
 //! | Layer | Modules |
 //! |---|---|
-//! | Helpers | `summary`, `progress`, `participants` |
+//! | Helpers | `summary`, `progress`, `participants`, `placeholders` |
 //! | Decisions | `epoch`, `chain` |
 //! | Following | `follower`, `gates`, `ack` |
 //! | Leading | `waits`, `last_check`, `verdict`, `advance`, `leader` |
@@ -48,6 +48,7 @@ mod gates;
 mod last_check;
 mod leader;
 mod participants;
+pub mod placeholders;
 mod progress;
 mod summary;
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub use local_cas::cas_here;
 pub use panic_guard::{Panicked, panic_text};
 pub use store::{
     BoxFuture, CasAction, CasFn, CasOutcome, Decide, Entry, FailedServer, InvalidStoreName, KeyChange, Listing, Reads,
-    SharedStore, Store, StoreError, StoreKind, StoreName, StoreNames, ValueSize, Visibility, Watch,
+    SharedStore, Store, StoreError, StoreKind, StoreName, ValueSize, Visibility, Watch,
 };
 pub use types::counter::{Counter, Writer};
 pub use types::digest_map::DigestMap;

@@ -11,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use actix::{
     Actor, ActorFutureExt, AsyncContext, Context, Handler, Recipient, ResponseActFuture, Supervised, WrapFuture,
 };
-use annulus_core::kv::{StoreName, StoreNames};
+use annulus_core::kv::StoreName;
 use annulus_core::migration::RuntimeMulti;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -21,8 +21,8 @@ use super::diagnostics::problem_code::ProblemCode;
 use super::diagnostics::problems::Severity;
 use super::protocol::{ReloadConfig, RuntimeRejected, RuntimeReloaded, drillable};
 use crate::config::runtime::{
-    CACHE_FILE, CacheError, MultiKvConfig, Poll, RuntimeConfig, RuntimeLoader, last_named_primary_with,
-    load_last_good_with, save_last_good_with,
+    CACHE_FILE, CacheError, MultiKvConfig, Poll, RuntimeConfig, RuntimeLoader, last_named_primary, load_last_good,
+    save_last_good,
 };
 use crate::env::Env;
 
@@ -77,8 +77,8 @@ pub(crate) struct ConfigShared {
     pub(crate) followers: Option<Followers>,
     /// The primary in the static configuration, if the node has two stores.
     pub(crate) static_primary: Option<StoreName>,
-    /// Maps placeholder `StoreKind` values to the names of custom stores.
-    pub(crate) names: StoreNames,
+    /// The node's custom stores, which the cached configuration may name.
+    pub(crate) custom: Vec<StoreName>,
     /// Directory in which the last good configuration is saved for the next start.
     pub(crate) cache: Option<PathBuf>,
     /// Whether the last good configuration still has to be saved. Every poll retries the save.
@@ -213,7 +213,7 @@ impl ConfigWatcher {
                 let age = written.and_then(|at| self.shared.env.now().unix.checked_sub(at));
                 let age = age.map(|age| Duration::from_secs(age.as_secs()));
                 let age = age.map_or(String::new(), |age| format!(", {} old", humantime::format_duration(age)));
-                let primary = config.multi_kv_config.primary.map(|kind| self.shared.names.of(kind));
+                let primary = config.multi_kv_config.primary;
                 let primary = primary.as_ref().map_or("no primary", StoreName::as_str);
                 let text = format!(
                     "this node started without a usable runtime config and is using its cached copy{age}, which names \
@@ -257,8 +257,8 @@ struct CachedConfig {
 }
 
 impl CachedConfig {
-    fn load(directory: &Path, names: StoreNames) -> Option<Result<Self, CacheError>> {
-        let config = load_last_good_with(directory, names).transpose()?;
+    fn load(directory: &Path, custom: &[StoreName]) -> Option<Result<Self, CacheError>> {
+        let config = load_last_good(directory, custom).transpose()?;
         Some(config.map(|config| {
             let written = std::fs::metadata(directory.join(CACHE_FILE)).and_then(|file| file.modified());
             Self { config, written: written.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()) }
@@ -277,10 +277,10 @@ async fn poll_files(shared: Arc<ConfigShared>) -> Option<PollResult> {
         let cache = shared.cache.as_deref().filter(|_| shared.view.load().hash.is_empty());
         let cached_config = cache
             .filter(|_| matches!(poll, Poll::Failed(_)))
-            .and_then(|directory| CachedConfig::load(directory, shared.names));
+            .and_then(|directory| CachedConfig::load(directory, &shared.custom));
         // Read this only after `cached_config` has been loaded, so that it includes a primary named in that cached
         // copy. A corrupt cache is ignored here, and reported by the code that needs the cache.
-        let named = cache.and_then(|directory| last_named_primary_with(directory, shared.names).ok().flatten());
+        let named = cache.and_then(|directory| last_named_primary(directory, &shared.custom).ok().flatten());
         // Save before the new configuration takes effect. If the save fails, the stale cache file is moved aside before
         // the node acts on the new settings.
         if matches!(poll, Poll::Changed(_)) || shared.unsaved.load(Ordering::Relaxed) {
@@ -298,7 +298,7 @@ async fn poll_files(shared: Arc<ConfigShared>) -> Option<PollResult> {
 fn save(shared: &ConfigShared, good: Option<&RuntimeConfig>) {
     let (Some(directory), Some(config)) = (&shared.cache, good) else { return };
     let file = directory.join(CACHE_FILE).display().to_string();
-    let saved = save_last_good_with(directory, config, shared.names);
+    let saved = save_last_good(directory, config, &shared.custom);
     shared.unsaved.store(saved.is_err(), Ordering::Relaxed);
     match saved {
         Ok(()) => shared.events.clear(ProblemCode::NotSaved, &file),

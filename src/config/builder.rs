@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use super::{Config, ConfigError, PartitionRingConfig, Profile, RingConfig, StoreKind, StoreName};
+use super::{Config, ConfigError, PartitionRingConfig, Profile, RingConfig, StoreName};
 
 /// A builder for [`Config`], created by [`Config::builder`].
 #[derive(Clone, Debug)]
@@ -70,24 +70,15 @@ impl ConfigBuilder {
         self.with(|c| c.memberlist.profile = profile)
     }
 
-    /// Sets the store that holds the rings.
-    pub fn store(self, store: StoreKind) -> Self {
-        self.store_named(store)
-    }
-
-    /// Like [`ConfigBuilder::store`], but also accepts the name of a custom store. Register that store with
-    /// [`NodeBuilder::backend`](crate::NodeBuilder::backend).
-    pub fn store_named(self, store: impl Into<StoreName>) -> Self {
+    /// Sets the store that holds the rings: a [`StoreKind`](super::StoreKind), or the name of a custom store. Register a
+    /// custom store with [`NodeBuilder::backend`](crate::NodeBuilder::backend).
+    pub fn store(self, store: impl Into<StoreName>) -> Self {
         self.with(|c| c.kv.set_store(store))
     }
 
-    /// Configures two stores for a migration. The node reads `primary` until the runtime configuration switches it.
-    pub fn multi(self, primary: StoreKind, secondary: StoreKind) -> Self {
-        self.multi_named(primary, secondary)
-    }
-
-    /// Like [`ConfigBuilder::multi`], but also accepts the names of custom stores.
-    pub fn multi_named(self, primary: impl Into<StoreName>, secondary: impl Into<StoreName>) -> Self {
+    /// Configures two built-in or custom stores for a migration. The node reads `primary` until the runtime
+    /// configuration switches it.
+    pub fn multi(self, primary: impl Into<StoreName>, secondary: impl Into<StoreName>) -> Self {
         self.with(|c| c.kv.set_multi(primary, secondary))
     }
 

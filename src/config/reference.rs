@@ -132,7 +132,7 @@ fn setting(key: &schema::KeySchema, default: Option<&serde_json::Value>) -> Entr
 
 /// Returns the entries for the keys of the runtime file.
 fn runtime_settings() -> [Entry; 2] {
-    let stores = primaries(annulus_core::kv::StoreNames::default());
+    let stores = primaries(&[]);
     [
         Entry::new("multi_kv_config.mirror_enabled", "Write to both stores.").fact("Type", "true or false"),
         Entry::new("multi_kv_config.primary", "Store that the node reads.")

@@ -43,7 +43,7 @@ impl ConfigReport {
         if !is_complete {
             // Some runtime files are absent on this host and may override the primary that the others name, so accept
             // any store.
-            loader = loader.with_stores(Vec::new());
+            loader = loader.with_any_store();
         }
         if let Poll::Failed(error) = loader.poll() {
             // An invalid file is an error only with two stores, because only then does the node wait for a valid one.

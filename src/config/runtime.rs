@@ -21,10 +21,9 @@
 
 use std::path::{Path, PathBuf};
 
-use annulus_core::kv::StoreNames;
 use serde::{Deserialize, Serialize};
 
-use super::StoreKind;
+use super::StoreName;
 use super::error::FileError;
 
 mod cache;
@@ -34,7 +33,6 @@ mod loader;
 mod misnamed;
 
 pub use cache::{CACHE_FILE, CacheError, last_named_primary, load_last_good, save_last_good};
-pub(crate) use cache::{last_named_primary_with, load_last_good_with, save_last_good_with};
 pub(super) use document::primaries;
 pub use loader::{Poll, RuntimeLoader};
 
@@ -55,19 +53,19 @@ pub struct RuntimeConfig {
 pub struct MultiKvConfig {
     /// Whether to write to both stores. `None` keeps the current setting.
     pub mirror_enabled: Option<bool>,
-    /// The store to read. `None`, or `""` in the file, keeps the current primary. A custom store appears as a
-    /// placeholder `StoreKind`, which the node's [`StoreNames`] map to the store's name.
-    pub primary: Option<StoreKind>,
+    /// The store to read. `None`, or `""` in the file, keeps the current primary.
+    pub primary: Option<StoreName>,
 }
 
 impl RuntimeConfig {
-    /// Parses the content of one runtime file, which may be compressed with gzip.
+    /// Parses the content of one runtime file, which may be compressed with gzip. It may name only built-in stores;
+    /// see [`RuntimeLoader::for_node`] for custom ones.
     ///
     /// # Errors
     ///
     /// Returns a [`RuntimeError`] if the content is invalid. `file` is used only in the error.
     pub fn parse(bytes: &[u8], file: &Path) -> Result<Self, RuntimeError> {
-        Self::parse_with(bytes, file, StoreNames::default())
+        Ok(document::Document::parse(&document::decode(bytes, file)?, file, &[])?.into_config())
     }
 
     /// Parses several files. The settings of a later file replace those of an earlier one.
@@ -75,25 +73,14 @@ impl RuntimeConfig {
     pub(super) fn parse_merged(files: &[(&Path, &[u8])]) -> Result<Self, RuntimeError> {
         let mut merged = document::Document::default();
         for (file, bytes) in files {
-            merged.merge(document::Document::parse(&document::decode(bytes, file)?, file, StoreNames::default())?);
+            merged.merge(document::Document::parse(&document::decode(bytes, file)?, file, &[])?);
         }
         Ok(merged.into_config())
-    }
-
-    /// Like [`RuntimeConfig::parse`], but also accepts the custom stores in `names`.
-    pub(crate) fn parse_with(bytes: &[u8], file: &Path, names: StoreNames) -> Result<Self, RuntimeError> {
-        Ok(document::Document::parse(&document::decode(bytes, file)?, file, names)?.into_config())
     }
 
     /// Returns the configuration in the runtime file's format, omitting fields that are `None`.
     #[must_use]
     pub fn to_yaml(&self) -> String {
-        self.to_yaml_with(StoreNames::default())
-    }
-
-    /// Like [`RuntimeConfig::to_yaml`], for a node that may have custom stores.
-    #[must_use]
-    pub fn to_yaml_with(&self, names: StoreNames) -> String {
         let section = &self.multi_kv_config;
         if *section == MultiKvConfig::default() {
             return "multi_kv_config: {}\n".to_owned();
@@ -102,7 +89,7 @@ impl RuntimeConfig {
         if let Some(on) = section.mirror_enabled {
             out.push_str(&format!("  mirror_enabled: {on}\n"));
         }
-        if let Some(primary) = section.primary.map(|kind| names.of(kind)) {
+        if let Some(primary) = section.primary {
             out.push_str(&format!("  primary: \"{primary}\"\n"));
         }
         out

@@ -6,8 +6,9 @@
 #[cfg(feature = "https")]
 use std::sync::{Arc, OnceLock};
 
-use ::http::header::{ACCEPT, HOST};
+use ::http::header::{ACCEPT, HOST, USER_AGENT};
 use ::http::{Request, StatusCode, Uri};
+use annulus_core::guide::placeholders::restore_names;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
@@ -48,6 +49,7 @@ impl PeerClient {
         let (mut sender, connection) = http1::handshake(connection).await.map_err(|error| error.to_string())?;
         let path = uri.path_and_query().map_or(path, |path| path.as_str());
         let request = Request::get(path).header(HOST, authority.as_str()).header(ACCEPT, "application/json");
+        let request = request.header(USER_AGENT, concat!("annulus/", env!("CARGO_PKG_VERSION")));
         let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
         let answer = async {
             let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
@@ -58,7 +60,11 @@ impl PeerClient {
                 .map_err(|error| error.to_string())?;
             let other = |_| "sent an unexpected response; it may run another version of annulus".to_owned();
             match status {
-                StatusCode::OK => serde_json::from_slice(&body.to_bytes()).map_err(other),
+                StatusCode::OK => {
+                    let mut json = serde_json::from_slice(&body.to_bytes()).map_err(other)?;
+                    restore_names(&mut json);
+                    serde_json::from_value(json).map_err(other)
+                }
                 StatusCode::MISDIRECTED_REQUEST => {
                     Err(format!("does not accept the host name {authority}; add the name to its http.allowed_hosts"))
                 }

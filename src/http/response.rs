@@ -1,6 +1,5 @@
 //! Response types and the headers common to all responses.
 
-use annulus_core::kv::StoreNames;
 use std::convert::Infallible;
 
 use ::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -43,32 +42,6 @@ pub(super) fn json(value: &impl Serialize) -> Response {
         Ok(bytes) => buffered(JSON, bytes),
         Err(error) => ApiError::internal(format!("the response cannot be serialised as JSON: {error}")).into(),
     }
-}
-
-/// Like [`json`], for an object that reports stores. See [`add_store_names`].
-pub(super) fn json_with_names(value: &impl Serialize, names: StoreNames) -> Response {
-    if names.is_empty() {
-        return json(value);
-    }
-    let Ok(mut object) = serde_json::to_value(value) else { return json(value) };
-    add_store_names(&mut object, names);
-    json(&object)
-}
-
-/// Adds the names of custom stores to a JSON object, if the node has any. The new field `store_names` maps each
-/// placeholder `StoreKind` in the object to a name. Each top-level store field also gets a field with the name, such as
-/// `primary_name` for `primary`.
-pub(super) fn add_store_names(value: &mut serde_json::Value, names: StoreNames) {
-    let Some(object) = value.as_object_mut().filter(|_| !names.is_empty()) else { return };
-    // An object with `secondary` describes two stores. There, `store: multi` means the real multi store and not a
-    // placeholder for a custom store, so do not translate it.
-    let store = (!object.contains_key("secondary")).then_some("store");
-    for field in ["primary", "secondary", "to"].into_iter().chain(store) {
-        if let Some(kind) = object.get(field).and_then(|kind| kind.as_str()?.parse().ok()) {
-            object.insert(format!("{field}_name"), names.of(kind).to_string().into());
-        }
-    }
-    object.insert("store_names".to_owned(), serde_json::json!(names));
 }
 
 pub(super) fn buffered(content_type: &'static str, body: impl Into<Bytes>) -> Response {

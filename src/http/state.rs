@@ -39,8 +39,6 @@ pub(super) struct FleetCache {
     pub(super) worst_peer: Arc<ArcSwapOption<(String, crate::node::Verdict)>>,
     /// For each ring that a peer reported as not healthy in the last fleet query, the worst verdict reported.
     pub(super) peer_rings: Arc<arc_swap::ArcSwap<Vec<crate::node::RingVerdict>>>,
-    /// The names of each peer's custom stores in the last fleet query, by node name.
-    pub(super) store_names: Arc<arc_swap::ArcSwap<BTreeMap<String, annulus_core::kv::StoreNames>>>,
     /// The uses of the old store that the migration page last listed, and when.
     pub(super) retirement: Arc<Mutex<Option<(Instant, annulus_core::migration::retirement::Retirement)>>>,
     /// Held while a query is running.

@@ -27,8 +27,8 @@ pub use crate::node::{
     RuntimeView, SeedStatus, Severity, ShadowStatus, ZoneStatus,
 };
 pub use crate::node::{DeadInstance, Health, Notice, RingVerdict, Verdict};
-pub use annulus_core::kv::StoreKind;
 pub use annulus_core::kv::gossip::MessageWay;
+pub use annulus_core::kv::{StoreKind, StoreName};
 pub use annulus_core::migration::{Gate, MigrationStatus, ParityReport, Rollback};
 pub use annulus_core::ring::fleet::{ListedNode, NodeState};
 pub use annulus_core::ring::partition::PartitionState;
@@ -272,7 +272,7 @@ pub struct Forgotten {
 #[non_exhaustive]
 pub struct Migration {
     /// The node's store, or `multi` if it has two.
-    pub store: StoreKind,
+    pub store: StoreName,
     /// The node's migration stage. `None` if it has only one store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<Stage>,
@@ -299,7 +299,7 @@ pub enum Progress {
         /// Always `solo`.
         phase: Solo,
         /// The store.
-        primary: StoreKind,
+        primary: StoreName,
         /// Always `false`.
         mirror_enabled: bool,
     },

@@ -33,7 +33,7 @@ impl Node {
         if !primary.name().is_remote() {
             return Ok(false);
         }
-        let closed = StoreError::Closed(primary.kind());
+        let closed = StoreError::Closed(primary.name());
         let prefix = prefix.to_owned();
         let listing = task::spawn_on(&self.system.handle, async move { primary.list_visible(&prefix).await });
         Ok(listing.await.unwrap_or(Err(closed))?.visibility != Visibility::Complete)
@@ -115,7 +115,7 @@ impl Stores {
         F: Future<Output = Result<T, BackupFailure>> + Send + 'static,
         T: Send + 'static,
     {
-        let closed = StoreError::Closed(self.primary.kind());
+        let closed = StoreError::Closed(self.primary.name());
         let runtime = self.node.system.handle.clone();
         task::spawn_on(&runtime, work(self)).await.unwrap_or(Err(closed.into()))
     }

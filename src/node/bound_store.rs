@@ -74,17 +74,17 @@ impl NodeBoundStore {
         F: Future<Output = Result<T, StoreError>> + Send + 'static,
         T: Send + 'static,
     {
-        let kind = self.inner.kind();
+        let name = self.inner.name();
         let task = task::spawn_on(&self.handle, work(self.inner.clone()));
         let mut exit = self.exit.clone();
         Box::pin(async move {
             tokio::select! {
                 biased;
                 // The task is cancelled only when the runtime stops, which means that the node has shut down.
-                done = task => done.unwrap_or(Err(StoreError::Closed(kind))),
+                done = task => done.unwrap_or(Err(StoreError::Closed(name))),
                 // If the node runs on a shared runtime, that runtime outlives it and never cancels the task. Watch for
                 // the node's exit too, or this could wait forever.
-                _ = exit.wait_for(Option::is_some) => Err(StoreError::Closed(kind)),
+                _ = exit.wait_for(Option::is_some) => Err(StoreError::Closed(name)),
             }
         })
     }
@@ -100,7 +100,6 @@ impl NodeBoundStore {
 impl Store for NodeBoundStore {
     forward! {
         to inner;
-        fn kind() -> StoreKind;
         fn name() -> StoreName;
         fn size_of(key: &str, value: &Value) -> Option<ValueSize>;
         fn refuses_key(key: &str) -> Option<String>;

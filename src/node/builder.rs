@@ -83,7 +83,7 @@ impl NodeBuilder {
     /// Registers a custom store under a [name](crate::config::StoreName).
     ///
     /// The name then works like that of a built-in store in `kv.store`, `kv.multi` and the runtime file. Select it with
-    /// [`ConfigBuilder::store_named`](crate::config::ConfigBuilder::store_named), or load it from a file with
+    /// [`ConfigBuilder::store`](crate::config::ConfigBuilder::store), or load it from a file with
     /// [`Loader::custom_stores`](crate::config::Loader::custom_stores). Use the same name for the same store on every
     /// node. A backend that the configuration does not select is never called.
     ///

@@ -1,6 +1,6 @@
 //! The operator's declaration that a node has left a migration for good.
 
-use annulus_core::kv::{StoreError, StoreKind};
+use annulus_core::kv::{StoreError, StoreName};
 
 use super::Node;
 use super::resolve::ResolveError;
@@ -26,7 +26,7 @@ impl Node {
         };
 
         let node = id.to_owned();
-        let closed = || ResolveError::Store(StoreError::Closed(StoreKind::Multi));
+        let closed = || ResolveError::Store(StoreError::Closed(StoreName::MULTI));
         let work = async move {
             let primary = shared.view.load().primary;
             let stored = shared.read(primary, &key).await?;

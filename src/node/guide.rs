@@ -1,7 +1,7 @@
 //! The public API of guided migrations, in which one node (the leader) moves all nodes through the stages.
 
 use annulus_core::guide::{Break, Countdown, Epoch, Fleet, Stage, reached};
-use annulus_core::kv::{StoreKind, StoreNames};
+use annulus_core::kv::StoreName;
 use annulus_core::migration::retirement::final_step;
 use serde::{Deserialize, Serialize};
 
@@ -35,16 +35,13 @@ pub struct GuideStatus {
 }
 
 /// A summary of the guided migration that a node takes part in.
-///
-/// Fields of type `StoreKind` cannot name a custom store and hold a placeholder instead. Use [`Node::store_names`] to
-/// get the real name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GuidedMove {
     /// The old store.
-    pub from: StoreKind,
+    pub from: StoreName,
     /// The new store.
-    pub to: StoreKind,
+    pub to: StoreName,
     /// The stage of the fleet.
     pub stage: Stage,
     /// When the fleet reached this stage, in milliseconds since the Unix epoch.
@@ -88,7 +85,7 @@ impl Node {
         let fleet = shared.fleet().await;
         let next_steps = match self.guided_move() {
             Some(guided) => guided.next_steps,
-            None => next_steps(self.stage().unwrap_or(Stage::Wired), None, false, self.store_names()),
+            None => next_steps(self.stage().unwrap_or(Stage::Wired), None, false),
         };
         let countdown = shared.countdown();
         let steady_in_ms = shared.steady_in_ms();
@@ -124,7 +121,7 @@ impl Node {
     pub fn stage(&self) -> Option<Stage> {
         let status = self.migration()?;
         let guided = self.system.guide.as_ref().and_then(|(shared, _)| shared.stage());
-        Some(guided.unwrap_or_else(|| reached(&status, Stage::Wired, self.system.config.kv.reported_pair())))
+        Some(guided.unwrap_or_else(|| reached(&status, Stage::Wired, self.system.config.kv.multi.names().into())))
     }
 
     /// Returns a summary of the guided migration that this node takes part in. Returns `None` if guided migration is
@@ -141,7 +138,7 @@ impl Node {
             stage: latest.stage,
             since_unix_ms: state.chain().since().unwrap_or(latest.unix_ms),
             over: own.min(latest.stage) >= Stage::Sealed,
-            next_steps: next_steps(latest.stage, Some(latest), state.leads(), self.store_names()),
+            next_steps: next_steps(latest.stage, Some(latest), state.leads()),
         })
     }
 
@@ -179,7 +176,7 @@ impl Node {
 ///
 /// `decided` is the guided migration's latest decision, or `None` if no decision is in effect. In that case each node
 /// follows its runtime file, and there is nothing to abort.
-fn next_steps(stage: Stage, decided: Option<&Epoch>, leads: bool, names: StoreNames) -> Vec<String> {
+fn next_steps(stage: Stage, decided: Option<&Epoch>, leads: bool) -> Vec<String> {
     if leads && decided.is_some_and(|epoch| epoch.stage != epoch.goal) {
         return vec!["annulus migrate watch".to_owned(), "annulus migrate abort".to_owned()];
     }
@@ -191,7 +188,7 @@ fn next_steps(stage: Stage, decided: Option<&Epoch>, leads: bool, names: StoreNa
         Stage::Flipped => &["seal", "rollback"],
         Stage::Sealed => &["finish"],
         Stage::Clean => {
-            let last = |epoch: &Epoch| final_step(names.of(epoch.from), names.of(epoch.to));
+            let last = |epoch: &Epoch| final_step(epoch.from, epoch.to);
             return decided.map(last).into_iter().collect();
         }
     };

@@ -79,7 +79,7 @@ impl Node {
         };
 
         let work = task::spawn_on(&self.system.handle, async move { measure(&shared, gossip, rate).await });
-        Some(AbortOnDropHandle::new(work).await.unwrap_or(Err(StoreError::Closed(StoreKind::Multi))))
+        Some(AbortOnDropHandle::new(work).await.unwrap_or(Err(StoreError::Closed(StoreName::MULTI))))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use annulus_core::kv::{StoreError, StoreName, StoreNames};
+use annulus_core::kv::{StoreError, StoreName};
 use annulus_core::migration::{MigrationStatus, ParityReport};
 
 use super::{CompareError, Exit, Node, wait};
@@ -17,18 +17,7 @@ impl Node {
     /// Returns the name of the store that this node reads: its only store, or the current primary.
     #[must_use]
     pub fn primary_store(&self) -> StoreName {
-        let kv = &self.system.config.kv;
-        self.migration().map_or_else(|| kv.store_name(), |status| kv.store_names().of(status.primary))
-    }
-
-    /// Returns the table for converting a [`StoreKind`](crate::config::StoreKind) reported by this node to the store's
-    /// name.
-    ///
-    /// The table is needed only with custom stores. `StoreKind` has no variant for them, so status types and events use
-    /// another variant, such as `Multi`, as a placeholder.
-    #[must_use]
-    pub fn store_names(&self) -> StoreNames {
-        self.system.config.kv.store_names()
+        self.migration().map_or_else(|| self.system.config.kv.store_name(), |status| status.primary)
     }
 
     /// Returns this node's migration status, or `None` if `kv.store` is not `multi`.

@@ -5,23 +5,21 @@ mod facts;
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_core::guide::Stage;
-use annulus_core::kv::StoreKind;
+use annulus_core::kv::StoreName;
 use annulus_core::migration::gate_table::{self, AGREEMENT, RESPONSE, VERSIONS, blocks_flip};
 use annulus_core::migration::{
     Blocker, FlipVerdict, Gate, GateState, PendingFlip, Phase, Rollback, minor_version, verdict_of,
 };
 use serde::{Deserialize, Serialize};
 
-use self::facts::{Facts, RuntimeContent, StorePair};
+use self::facts::{Facts, RuntimeContent, stores_gate};
 use super::Node;
 
 /// One node's readiness to flip, that is, to switch its reads to the other store.
 ///
 /// Pass one from every node to [`Preflight::verdict`] to see whether the whole fleet is ready.
 ///
-/// Fields of type `StoreKind` cannot name a custom store and hold a placeholder instead. Use [`Node::store_names`] to
-/// get the real name. A node with a custom store also reports an extra gate, `stores`. That gate is always open. Its
-/// reason names both stores, so that the verdict can check that all nodes use the same ones.
+/// A node with a custom store also reports the gate `stores`, which is always open and names both stores.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Preflight {
     /// The node's member name.
@@ -33,9 +31,9 @@ pub struct Preflight {
     /// The node's [stage](Node::stage).
     pub stage: Stage,
     /// The store that the node reads.
-    pub primary: StoreKind,
+    pub primary: StoreName,
     /// The store that the node would flip to.
-    pub to: StoreKind,
+    pub to: StoreName,
     /// Whether every gate of this node that a flip waits for is open. An unknown gate is not open.
     pub safe: bool,
     /// The node's gates. With `migration.enabled`, they include those of a guided flip until the node has flipped.
@@ -74,7 +72,7 @@ fn differ<'a, T: Ord>(
 /// Evaluates the gates that compare the nodes with each other.
 fn disagreements(nodes: &[&Preflight]) -> Vec<Blocker> {
     let mut found = Vec::from_iter(differ(nodes, AGREEMENT, "have different stores", |node| {
-        (node.facts().custom_stores, BTreeSet::from([node.primary.to_string(), node.to.to_string()]))
+        (node.primary.min(node.to), node.primary.max(node.to))
     }));
     found.extend(differ(nodes, VERSIONS, "run different versions", |node| minor_version(&node.version)));
     // Only a guided migration has this stage. Its decisions overrule the runtime files, and `steady` covers the rings.
@@ -82,7 +80,7 @@ fn disagreements(nodes: &[&Preflight]) -> Vec<Blocker> {
         found.extend(differ(nodes, RESPONSE, "are at different stages", |node| node.stage));
         return found;
     }
-    found.extend(differ(nodes, AGREEMENT, "read different stores", |node| node.primary.to_string()));
+    found.extend(differ(nodes, AGREEMENT, "read different stores", |node| node.primary));
     found.extend(differ(nodes, AGREEMENT, "see different rings", |node| &node.rings));
     // The hash also covers the files' paths, so it decides only if a node reports no content.
     let what = "have different runtime configurations";
@@ -155,8 +153,8 @@ impl Node {
         if let Some((guide, _)) = self.system.guide.as_ref().filter(|_| stage < Stage::Flipped && !self.is_observer()) {
             gates.extend(guide.state.lock().flip_gates(&self.members().list));
         }
-        if !self.store_names().is_empty() {
-            gates.push(StorePair::new(self.system.config.kv.multi.names()).to_gate());
+        if !self.system.config.kv.custom_stores().is_empty() {
+            gates.push(stores_gate(status.primary, status.secondary));
         }
         Some(Preflight {
             // Use the gossip member name instead of the node id, because callers look it up in `members`.

@@ -106,7 +106,7 @@ impl Node {
         };
         let key = key.to_owned();
         let work = async move { Ok(Resolution { changes: resolve(&shared, &key, keep, writes).await?, key }) };
-        task::spawn_on(&self.system.handle, work).await.unwrap_or(Err(StoreError::Closed(StoreKind::Multi).into()))
+        task::spawn_on(&self.system.handle, work).await.unwrap_or(Err(StoreError::Closed(StoreName::MULTI).into()))
     }
 }
 

@@ -31,7 +31,7 @@ impl Node {
     /// this node has registered.
     pub async fn retirement(&self) -> Option<Retirement> {
         let mirror = self.system.mirror.as_ref()?;
-        let is_reversed = self.guided_move().is_some_and(|guided| guided.from == mirror.config.kind(Side::B));
+        let is_reversed = self.guided_move().is_some_and(|guided| guided.from == mirror.config.name(Side::B));
         let old = mirror.side(if is_reversed { Side::B } else { Side::A });
         let primary = mirror.side(mirror.view.load().primary);
         let mut survey = self.survey_nodes().await;

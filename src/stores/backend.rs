@@ -6,15 +6,9 @@
 //!
 //! # The store's name
 //!
-//! Messages, commands, pages and metrics show the store's name. Fields of the type `StoreKind`, and the JSON fields
-//! made from them, cannot hold it and have a placeholder instead:
-//!
-//! | Where | A custom store appears as | To get its name |
-//! |---|---|---|
-//! | `KvConfig::store`, `TwoStores::primary` and `secondary` | `Multi` | `KvConfig::names`, `KvConfig::is_multi` |
-//! | `Store::kind`, the field `store` of a `StoreError` | `Multi` | `Store::name`; the error's message, unless the value is too large or the store is closed |
-//! | Status types, events, decisions and `RuntimeConfig` | `Multi`; of two custom stores, the alphabetically later one is `InMemory` | `node.store_names().of(kind)`, `Node::primary_store`, `Objection::describe` |
-//! | JSON | `multi` or `inmemory`, likewise | `store_names`, `primary_name` and similar fields |
+//! Statuses, errors, events, commands, pages and metrics show the store's name, a
+//! [`StoreName`](crate::config::StoreName). Only the fields `store`, `multi.primary` and `multi.secondary` of
+//! [`KvConfig`](crate::config::KvConfig) cannot hold it, so read and set those through its methods.
 
 mod guard;
 

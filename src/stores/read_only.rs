@@ -9,7 +9,7 @@ use std::time::Duration;
 use annulus_core::clock::Now;
 use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Listing, Reads, SharedStore, Store, StoreError,
-    StoreKind, StoreName, Value, ValueSize, Watch,
+    StoreName, Value, ValueSize, Watch,
 };
 
 use crate::stores::forward::forward;
@@ -33,7 +33,6 @@ fn reject<T: Send + 'static>(key: &str) -> BoxFuture<'static, Result<T, StoreErr
 impl Store for ReadOnlyStore {
     forward! {
         to inner;
-        fn kind() -> StoreKind;
         fn name() -> StoreName;
         fn get(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
         fn list(prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;

@@ -11,7 +11,7 @@ use annulus_core::clock::Now;
 use annulus_core::kv::confirmation::Confirmer;
 use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Codecs, Decide, Entry, FailedServer, KeyChange, Listing, Reads, SharedStore, Store,
-    StoreError, StoreKind, StoreName, Value, ValueSize, Watch,
+    StoreError, StoreName, Value, ValueSize, Watch,
 };
 use futures_util::{StreamExt as _, TryFutureExt as _};
 
@@ -85,7 +85,6 @@ impl RootedStore {
 impl Store for RootedStore {
     forward! {
         to inner;
-        fn kind() -> StoreKind;
         fn name() -> StoreName;
         fn max_batch() -> usize;
         fn watch_age(now: Now) -> Option<Duration>;

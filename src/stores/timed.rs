@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use annulus_core::clock::Now;
 use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Listing, Reads, SharedStore, Store, StoreError,
-    StoreKind, StoreName, Value, ValueSize, Watch,
+    StoreName, Value, ValueSize, Watch,
 };
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
@@ -210,7 +210,6 @@ impl TimedStore {
 impl Store for TimedStore {
     forward! {
         to store;
-        fn kind() -> StoreKind;
         fn name() -> StoreName;
         fn refuses_key(key: &str) -> Option<String>;
         fn at_hand(key: &str) -> Option<Value>;

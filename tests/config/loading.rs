@@ -8,7 +8,7 @@ use std::time::Duration;
 use annulus::config::dskit::{Converter, Program};
 use annulus::config::{
     ByteSize, Config, ConfigError, FileError, Loaded, Loader, MultiKvConfig, Origin, Profile, RingConfig,
-    RuntimeConfig, RuntimeError, StoreKind, reference,
+    RuntimeConfig, RuntimeError, StoreKind, StoreName, reference,
 };
 use proptest::prelude::*;
 use tempfile::TempDir;
@@ -749,7 +749,7 @@ proptest! {
     #[test]
     fn runtime_config_never_yields_multi_as_the_primary(text in "(multi_kv_config: ?)?[\\[\\]{}&*a-z:,' \\n\\t!|>?#-]{0,60}") {
         if let Ok(config) = runtime(text.as_bytes()) {
-            prop_assert_ne!(config.multi_kv_config.primary, Some(StoreKind::Multi));
+            prop_assert_ne!(config.multi_kv_config.primary, Some(StoreName::MULTI));
         }
     }
 

@@ -9,7 +9,7 @@ use annulus::config::dskit::{Converter, Program};
 use annulus::config::runtime::MAX_RUNTIME_FILE_BYTES;
 use annulus::config::{
     Config, ConfigError, ConfigProblem, ConfigReport, FileError, MultiKvConfig, Poll, RuntimeConfig, RuntimeError,
-    RuntimeLoader, StoreKind,
+    RuntimeLoader, StoreName,
 };
 use annulus::http::Server;
 use annulus_testkit::certificates::{Authority, MemberFiles, days_ago, in_days};
@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 const NODE: &str = "node: { id: n1, address: '10.0.0.5:9095' }\n";
 
-const FLIPPED: MultiKvConfig = MultiKvConfig { mirror_enabled: Some(true), primary: Some(StoreKind::Memberlist) };
+const FLIPPED: MultiKvConfig = MultiKvConfig { mirror_enabled: Some(true), primary: Some(StoreName::MEMBERLIST) };
 
 fn write(dir: &TempDir, name: &str, content: impl AsRef<[u8]>) -> PathBuf {
     let path = dir.path().join(name);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::Node;
-use annulus::kv::{StoreError, StoreKind};
+use annulus::kv::{StoreError, StoreKind, StoreName};
 use annulus::migration::Phase;
 use annulus::ring::{Desc, Snapshot};
 use annulus_testkit::checks::json_map::{Map, set_entry, try_set_entry, values};
@@ -181,7 +181,7 @@ async fn node_started_mid_migration_uses_the_current_primary() {
     let late = fleet.add(4).await;
     set_entry(&late, "from-4", "x", 4).await;
     let status = late.migration().unwrap();
-    assert_eq!((status.primary, status.flips_total, status.mirror_enabled), (StoreKind::Consul, 0, true));
+    assert_eq!((status.primary, status.flips_total, status.mirror_enabled), (StoreName::CONSUL, 0, true));
     fleet.complete().await;
     fleet.mirrored().await;
     workload.wait_for_progress().await;
@@ -190,7 +190,7 @@ async fn node_started_mid_migration_uses_the_current_primary() {
     fleet.primary(StoreKind::Memberlist).await;
     let late = fleet.add(5).await;
     set_entry(&late, "from-5", "x", 5).await;
-    assert_eq!(late.migration().unwrap().primary, StoreKind::Memberlist, "its first write went to the new primary");
+    assert_eq!(late.migration().unwrap().primary, StoreName::MEMBERLIST, "its first write went to the new primary");
     fleet.complete().await;
     for node in &fleet.nodes {
         until("all see the writes of the late nodes", async || {
@@ -323,7 +323,7 @@ mod slow {
         workload.wait_for_progress().await;
         for node in &fleet.nodes {
             let status = node.migration().unwrap();
-            assert_eq!((status.primary, status.mirror_enabled, status.flips_total), (StoreKind::Memberlist, true, 3));
+            assert_eq!((status.primary, status.mirror_enabled, status.flips_total), (StoreName::MEMBERLIST, true, 3));
         }
         watchers.stop().await;
 
@@ -359,7 +359,7 @@ mod slow {
         let before = snapshots(&fleet);
         let workload = Workload::with_pause(&fleet.nodes, Some(WRITE_PAUSE));
         let watchers = Watchers::start(&fleet.nodes);
-        for (there, expected) in [(FLIPPED, StoreKind::Memberlist), (FLIPPED_BACK, StoreKind::Consul)] {
+        for (there, expected) in [(FLIPPED, StoreName::MEMBERLIST), (FLIPPED_BACK, StoreName::CONSUL)] {
             for (file, node) in files.iter().zip(&fleet.nodes) {
                 file.write(there);
                 until("one more node has flipped", async || node.migration().unwrap().primary == expected).await;

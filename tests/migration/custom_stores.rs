@@ -38,8 +38,16 @@ pub(super) fn migrating(
 }
 
 pub(super) fn get(cluster: &Cluster, path: &str, accept: &str) -> String {
-    let request = hyper::Request::get(path).header("host", "localhost").header("accept", accept);
-    let request = request.body(Empty::<bytes::Bytes>::new()).unwrap();
+    send(cluster, path, hyper::Request::get(path).header("accept", accept).header("user-agent", "test"))
+}
+
+/// Sends a request as the nodes and the command of 0.1.6 do.
+fn get_without_user_agent(cluster: &Cluster, path: &str) -> Value {
+    serde_json::from_str(&send(cluster, path, hyper::Request::get(path))).unwrap()
+}
+
+fn send(cluster: &Cluster, path: &str, request: hyper::http::request::Builder) -> String {
+    let request = request.header("host", "localhost").body(Empty::<bytes::Bytes>::new()).unwrap();
     let body = cluster.run(async {
         let response = Api::new(cluster.node(0).clone()).handle(request).await;
         assert!(response.status().is_success(), "{path}: {}", response.status());
@@ -73,7 +81,10 @@ fn a_single_custom_store_is_named_in_status_metrics_and_errors() {
     assert_eq!((node.primary_store(), node.store().name()), (name("redis"), name("redis")));
     assert!(node.migration().is_none() && node.members().list.is_empty());
     let status = get_json(&cluster, "/api/v1/migration");
-    assert_eq!([&status["phase"], &status["store"], &status["store_name"]], ["solo", "multi", "redis"]);
+    assert_eq!([&status["phase"], &status["store"], &status["store_name"]], ["solo", "redis", "redis"]);
+    let summary = get_without_user_agent(&cluster, "/api/v1/summary");
+    assert_eq!([&summary["store"], &summary["store_names"]["multi"]], ["multi", "redis"]);
+    assert_eq!(get_without_user_agent(&cluster, "/api/v1/fleet")["nodes"][0]["summary"]["store"], "multi");
     assert_eq!(get_json(&cluster, "/api/v1/fleet")["nodes"][0]["summary"]["store_name"], "redis");
     assert_eq!(get_json(&cluster, "/config")["kv"]["store"], "redis");
     assert!(get(&cluster, "/migration", "text/html").contains("redis"));
@@ -130,7 +141,7 @@ fn a_missing_or_misnamed_backend_fails_the_start() {
         (&["redis", "consul"], "built-in store consul"),
         (&["redis", "My Store"], "invalid store name"),
     ] {
-        let builder = Node::builder(Config::builder("a").store_named(name("redis")).build().unwrap());
+        let builder = Node::builder(Config::builder("a").store(name("redis")).build().unwrap());
         let register = |builder: NodeBuilder, name: &&str| builder.backend(*name, MemoryBackend::default());
         let error = registered.iter().fold(builder, register).start_blocking().err().unwrap().to_string();
         assert!(error.contains(expected), "{error}");
@@ -174,8 +185,7 @@ mod slow {
             assert!(refused.ends_with("no longer writes to redis"), "{refused}");
             assert_no_placeholder(&get(&cluster, "/migration", "text/html"));
 
-            // Earlier releases read only `annulus-migration/decisions`, `annulus-migration/answers/` and
-            // `migration.json`.
+            // The names of the keys and files identify the stores, because the decisions hold placeholders.
             let server = if to == "postgres" { &postgres } else { &redis };
             let keys = cluster.run(server.list("collectors/annulus-migration/", Consistency::Linearizable)).unwrap();
             let keys: Vec<_> = keys.into_iter().map(|(key, _)| key).collect();
@@ -185,6 +195,13 @@ mod slow {
             );
             let is_saved = |file: &str| directory.path().join("0").join(file).exists();
             assert!(is_saved(&format!("migration.{to}.redis.json")) && !is_saved("migration.json"));
+            let key = &keys[0];
+            let stored = cluster.run(server.get(key, Consistency::Linearizable)).unwrap().unwrap().value;
+            let saved = std::fs::read(directory.path().join(format!("0/migration.{to}.redis.json"))).unwrap();
+            let saved: Value = serde_json::from_slice(&saved).unwrap();
+            let expected = if to == "postgres" { ["inmemory", "multi"] } else { ["multi", "memberlist"] };
+            assert_eq!([&saved["epoch"]["from"], &saved["epoch"]["to"]], expected);
+            assert!(!stored.windows(from.len()).any(|bytes| bytes == from.as_bytes()), "{from} to {to}");
         }
     }
 
@@ -224,6 +241,9 @@ mod slow {
         cluster.until("all nodes have flipped", || all_read(&cluster, "redis"));
         let status = get_json(&cluster, "/api/v1/migration");
         assert_eq!([&status["primary_name"], &status["secondary_name"]], ["redis", "postgres"]);
+        assert_eq!([&status["store"], &status["primary"], &status["secondary"]], ["multi", "redis", "postgres"]);
+        let status = get_without_user_agent(&cluster, "/api/v1/migration");
+        assert_eq!([&status["store"], &status["primary"], &status["secondary"]], ["multi", "inmemory", "multi"]);
         assert_eq!(status["store_names"], json!({ "multi": "postgres", "inmemory": "redis" }));
         let history = get(&cluster, "/api/v1/migration/history", "application/json");
         assert!(history.contains("flipped from postgres to redis"), "{history}");
@@ -242,8 +262,8 @@ mod slow {
 
     #[test]
     fn nodes_with_other_stores_block_a_guided_migration_and_the_verdict() {
-        // Try both a built-in and a custom store. A node with only built-in stores writes its migration records in the
-        // format of earlier releases.
+        // Try both a built-in and a custom store. A node with only built-in stores keeps its decisions under
+        // another key.
         for other in ["inmemory", "postgres"] {
             let file = RuntimeFile::new("multi_kv_config: { mirror_enabled: true, primary: memberlist }\n");
             let path = file.path();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use annulus::clock::Now;
-use annulus::config::StoreKind;
+use annulus::config::{StoreKind, StoreName};
 use annulus::http::types::GuideOrder;
 use annulus::migration::{Rollback, Stage};
 use annulus::stores::memory::Memory;
@@ -19,7 +19,7 @@ fn order(goal: Stage) -> GuideOrder {
     GuideOrder { reason: "a test".to_owned(), ..GuideOrder::to(goal) }
 }
 
-fn primary(node: &Node) -> StoreKind {
+fn primary(node: &Node) -> StoreName {
     node.migration().unwrap().primary
 }
 
@@ -207,7 +207,7 @@ mod slow {
         assert!(status.leads && status.waits[0].starts_with("majority: this node sees 1 of 4 nodes"), "{status:#?}");
         assert_eq!((status.fleet.nodes.len(), status.fleet.gone.len()), (1, 3), "{status:#?}");
         let stores = cluster.nodes().map(primary).collect::<Vec<_>>();
-        assert_eq!(stores, [StoreKind::Memberlist; NODES], "no node rolled back");
+        assert_eq!(stores, [StoreName::MEMBERLIST; NODES], "no node rolled back");
         cluster.heal();
         wait_for(&cluster, 0, Stage::Wired);
     }
@@ -231,7 +231,7 @@ mod slow {
         cluster.kill(3);
         cluster.restart(3);
         cluster.advance(60 * SECOND);
-        assert_eq!((cluster.node(3).stage(), primary(cluster.node(3))), (Some(Stage::Flipped), StoreKind::Memberlist));
+        assert_eq!((cluster.node(3).stage(), primary(cluster.node(3))), (Some(Stage::Flipped), StoreName::MEMBERLIST));
 
         // Disable guided migration on node-3. Its static configuration alone would select the old store.
         let unguided = Config::clone(cluster.node(3).config()).with(|config| {

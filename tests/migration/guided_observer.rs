@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use annulus::config::{Config, PartitionRingConfig, StoreKind, StoreName};
+use annulus::config::{Config, PartitionRingConfig, StoreName};
 use annulus::http::types::GuideOrder;
 use annulus::kv::{LwwMap, StoreError};
 use annulus::migration::{Objection, Stage};
@@ -77,7 +77,7 @@ fn an_observer_of_an_empty_ring_does_not_report_a_safe_flip() {
     cluster.advance(MINUTE);
     let gates = cluster.node(OBSERVER).preflight().unwrap().gates;
     let objections: Vec<_> = gates.into_iter().filter_map(|gate| gate.objection).collect();
-    assert_eq!(objections, [Objection::NoLiveInstances { store: StoreKind::InMemory }]);
+    assert_eq!(objections, [Objection::NoLiveInstances { store: StoreName::IN_MEMORY }]);
 }
 
 #[test]
@@ -143,7 +143,7 @@ mod slow {
         assert_passive(&cluster);
 
         migrate(&cluster, Stage::Flipped);
-        assert_eq!(cluster.node(OBSERVER).primary_store(), StoreKind::Memberlist);
+        assert_eq!(cluster.node(OBSERVER).primary_store(), StoreName::MEMBERLIST);
         assert_passive(&cluster);
         // With gossip as its primary and mirroring on, any other node would check whether it must restore.
         cluster.kill(OBSERVER);

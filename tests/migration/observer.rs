@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulus::Node;
-use annulus::kv::StoreKind;
+use annulus::kv::{StoreKind, StoreName};
 use annulus::node::Preflight;
 use annulus_testkit::cluster::fleet::{self, FLIPPED, MIRROR, RING_KEY, RuntimeFile, two_stores, until_with_state};
 use annulus_testkit::cluster::with_dskit::{self, LABEL, heartbeats, wait_for_ring};
@@ -67,7 +67,7 @@ async fn an_observer_follows_a_dskit_migration_without_writing() {
         }
         let is_applied = async || {
             let status = observer.migration().unwrap();
-            (status.primary, status.mirror_enabled) == (StoreKind::Memberlist, text == FLIPPED)
+            (status.primary, status.mirror_enabled) == (StoreName::MEMBERLIST, text == FLIPPED)
         };
         until_with_state("the observer follows the file", state, is_applied).await;
         heartbeats(&observer, 2).await;

@@ -1,6 +1,6 @@
 //! Tests the checks that make a flip safe, on real nodes with two stores: parity reports, gates and shadow lookups.
 
-use annulus::kv::{Codec, StoreKind, Value};
+use annulus::kv::{Codec, StoreKind, StoreName, Value};
 use annulus::migration::{Phase, Rollback};
 use annulus::node::ShadowStatus;
 use annulus::ring::{Desc, RingCodec};
@@ -86,7 +86,7 @@ async fn parity_and_preflight_report_safety_through_mirror_flip_and_rollback() {
         })
         .await;
         let preflight = node.preflight().unwrap();
-        assert_eq!((preflight.phase, preflight.to, preflight.members.len()), (Phase::Dual, StoreKind::Memberlist, 3));
+        assert_eq!((preflight.phase, preflight.to, preflight.members.len()), (Phase::Dual, StoreName::MEMBERLIST, 3));
         assert_eq!(preflight.rings, fleet.nodes[0].preflight().unwrap().rings);
     }
     shadows_agree(&fleet).await;
@@ -133,7 +133,7 @@ async fn require_parity_defers_the_flip_until_the_secondary_has_all_data() {
             status.pending_flip.as_ref().is_some_and(|flip| flip.reason.contains("mirroring is off"))
         })
         .await;
-        assert_eq!(node.migration().unwrap().primary, StoreKind::InMemory);
+        assert_eq!(node.migration().unwrap().primary, StoreName::IN_MEMORY);
     }
     look_up(&fleet);
     // Once the mirror is on, the nodes flip automatically.

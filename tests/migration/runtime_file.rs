@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use annulus::config::runtime::CACHE_FILE;
-use annulus::kv::StoreKind;
+use annulus::kv::{StoreKind, StoreName};
 use annulus::migration::MigrationStatus;
 use annulus::stores::memory::Memory;
 use annulus::{Fault, Node, NodeEvent, Operation};
@@ -39,7 +39,7 @@ fn record(node: &Node) -> Arc<Mutex<Vec<NodeEvent>>> {
 }
 
 /// Returns the state that must not change while the file is invalid.
-fn standing(node: &Node) -> (StoreKind, bool, u64) {
+fn standing(node: &Node) -> (StoreName, bool, u64) {
     let status: Arc<MigrationStatus> = node.migration().unwrap();
     (status.primary, status.mirror_enabled, status.flips_total)
 }
@@ -90,7 +90,7 @@ async fn an_empty_file_and_one_without_the_section_change_nothing() {
         file.write(text);
         until(&format!("{text:?} is read"), async || node.runtime_config().unwrap().reloads > reloads).await;
         let status = node.migration().unwrap();
-        assert_eq!((status.primary, status.mirror_enabled), (StoreKind::Memberlist, true), "{text:?}");
+        assert_eq!((status.primary, status.mirror_enabled), (StoreName::MEMBERLIST, true), "{text:?}");
     }
     fleet.stop().await;
 }
@@ -110,7 +110,7 @@ async fn misnamed_multi_kv_config_section_is_ignored_and_reported() {
         file.write(&text);
         let told = async || problem().is_some_and(|problem| problem.text.contains(place));
         until(&format!("{place} is told"), told).await;
-        assert_eq!(node.migration().unwrap().primary, StoreKind::InMemory, "a misnamed section must be ignored");
+        assert_eq!(node.migration().unwrap().primary, StoreName::IN_MEMORY, "a misnamed section must be ignored");
     }
     file.write(FLIPPED);
     until("it is over", async || problem().is_none()).await;
@@ -137,9 +137,9 @@ async fn the_symlink_swap_of_a_config_map_is_noticed() {
     let fleet = Fleet::start(2, customise(file.path())).await;
     fleet.mirrored().await;
     for (version, text, primary) in [
-        ("2026_02", FLIPPED, StoreKind::Memberlist),
-        ("2026_03", FLIPPED_BACK, StoreKind::InMemory),
-        ("2026_04", FLIPPED, StoreKind::Memberlist),
+        ("2026_02", FLIPPED, StoreName::MEMBERLIST),
+        ("2026_03", FLIPPED_BACK, StoreName::IN_MEMORY),
+        ("2026_04", FLIPPED, StoreName::MEMBERLIST),
     ] {
         swap_config_map(&directory, version, text);
         fleet.primary(primary).await;
@@ -155,7 +155,7 @@ async fn change_is_not_missed_when_the_watcher_crashes_during_reload() {
     let node = &fleet.nodes[0];
     for round in 0..8 {
         let (text, primary) =
-            if round % 2 == 0 { (FLIPPED, StoreKind::Memberlist) } else { (FLIPPED_BACK, StoreKind::InMemory) };
+            if round % 2 == 0 { (FLIPPED, StoreName::MEMBERLIST) } else { (FLIPPED_BACK, StoreName::IN_MEMORY) };
         file.write(text);
         // Crash the config watcher while its file read is still running on another thread.
         node.reload();
@@ -176,7 +176,7 @@ async fn reload_returns_the_active_config_and_callers_can_wait_for_the_flip() {
     assert!(!view.healthy && view.last_error.is_some());
     file.write(FLIPPED);
     let view = node.reload_runtime_config().await.unwrap();
-    assert_eq!((view.healthy, view.config.multi_kv_config.primary), (true, Some(StoreKind::Memberlist)));
+    assert_eq!((view.healthy, view.config.multi_kv_config.primary), (true, Some(StoreName::MEMBERLIST)));
     let flipped =
         tokio::time::timeout(WAIT_TIMEOUT, node.wait_for_migration(|now| now.primary == StoreKind::Memberlist));
     assert!(flipped.await.unwrap().unwrap().is_some());
@@ -231,7 +231,7 @@ async fn a_node_that_starts_without_its_file_holds_writes_until_it_appears() {
         let refused = matches!(&event, NodeEvent::ProblemBegan { code, .. } if *code == "primary_refuses_writes");
         assert!(!refused, "waiting must not be reported as a rejected write: {event:?}");
     }
-    assert_eq!(standing(&node), (StoreKind::Memberlist, false, 1));
+    assert_eq!(standing(&node), (StoreName::MEMBERLIST, false, 1));
     assert!(!touched(&fleet.memory), "the static primary is not the one that the file names");
     fleet.stop().await;
 }
@@ -251,14 +251,14 @@ async fn restart_after_the_section_is_removed_warns_that_the_primary_changed() {
         async |node: &Node| until("the file is read", async || !node.runtime_config().unwrap().hash.is_empty()).await;
     for (text, primary, warned) in [
         // No primary has been set yet.
-        ("multi_kv_config: {}\n", StoreKind::InMemory, false),
-        (FLIPPED, StoreKind::Memberlist, false),
+        ("multi_kv_config: {}\n", StoreName::IN_MEMORY, false),
+        (FLIPPED, StoreName::MEMBERLIST, false),
         // Whether the section was removed while the node was up or down, the node starts on the static primary.
-        ("# gone\n", StoreKind::InMemory, true),
-        ("", StoreKind::InMemory, true),
-        (MIRROR, StoreKind::InMemory, true),
-        (FLIPPED_BACK, StoreKind::InMemory, false),
-        ("# gone\n", StoreKind::InMemory, false),
+        ("# gone\n", StoreName::IN_MEMORY, true),
+        ("", StoreName::IN_MEMORY, true),
+        (MIRROR, StoreName::IN_MEMORY, true),
+        (FLIPPED_BACK, StoreName::IN_MEMORY, false),
+        ("# gone\n", StoreName::IN_MEMORY, false),
     ] {
         file.write(text);
         let node = fleet.add(1).await;
@@ -335,10 +335,10 @@ async fn startup_with_an_invalid_file_uses_the_cached_last_good_config() {
         make(&file);
         let node = fleet.add(1).await;
         set_entry(&node, "first", "x", 1).await;
-        assert_eq!(standing(&node), (StoreKind::Memberlist, false, 1));
+        assert_eq!(standing(&node), (StoreName::MEMBERLIST, false, 1));
         let view = node.runtime_config().unwrap();
         assert!(!view.healthy && view.last_error.is_some(), "{view:?}");
-        assert_eq!(view.config.multi_kv_config.primary, Some(StoreKind::Memberlist));
+        assert_eq!(view.config.multi_kv_config.primary, Some(StoreName::MEMBERLIST));
         fleet.complete().await;
         assert!(!touched(&fleet.memory));
         node.leave().await;
@@ -355,7 +355,7 @@ async fn startup_with_an_invalid_file_uses_the_cached_last_good_config() {
     assert!(!touched(&fleet.memory));
     file.write(FLIPPED_BACK);
     fleet.complete().await;
-    assert_eq!(standing(&node), (StoreKind::InMemory, true, 0));
+    assert_eq!(standing(&node), (StoreName::IN_MEMORY, true, 0));
     fleet.stop().await;
 }
 
@@ -368,11 +368,11 @@ mod slow {
         let fleet = Fleet::start(2, customise(file.path())).await;
         let workload = Workload::start(&fleet.nodes);
         for (good, expected) in [
-            ("multi_kv_config: {}\n", (StoreKind::InMemory, false, 0)),
-            (MIRROR, (StoreKind::InMemory, true, 0)),
-            (FLIPPED, (StoreKind::Memberlist, true, 1)),
-            (FLIPPED_BACK, (StoreKind::InMemory, true, 2)),
-            (FLIPPED, (StoreKind::Memberlist, true, 3)),
+            ("multi_kv_config: {}\n", (StoreName::IN_MEMORY, false, 0)),
+            (MIRROR, (StoreName::IN_MEMORY, true, 0)),
+            (FLIPPED, (StoreName::MEMBERLIST, true, 1)),
+            (FLIPPED_BACK, (StoreName::IN_MEMORY, true, 2)),
+            (FLIPPED, (StoreName::MEMBERLIST, true, 3)),
         ] {
             file.write(good);
             for node in &fleet.nodes {

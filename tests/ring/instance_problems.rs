@@ -10,7 +10,7 @@ use std::time::Duration;
 use annulus::clock::Now;
 use annulus::config::Config;
 use annulus::config::runtime::{CACHE_FILE, load_last_good};
-use annulus::kv::{CasAction, StoreKind, Value};
+use annulus::kv::{CasAction, StoreKind, StoreName, Value};
 use annulus::ring::{Desc, Instance};
 use annulus::{Node, NodeEvent, NotReady, Operation, Severity};
 use annulus_testkit::checks::problems::{problem, wait_for_problem, wait_until_cleared};
@@ -315,7 +315,7 @@ async fn failed_runtime_config_save_is_reported_and_retried_and_the_stale_cache_
     });
     let node = fleet.add(1).await;
     fleet.mirrored().await;
-    assert_eq!(load_last_good(data.path()).unwrap().unwrap().multi_kv_config.primary, None);
+    assert_eq!(load_last_good(data.path(), &[]).unwrap().unwrap().multi_kv_config.primary, None);
 
     // The disk is full at the moment of the flip.
     let obstacle = obstruct(&cache);
@@ -341,8 +341,8 @@ async fn failed_runtime_config_save_is_reported_and_retried_and_the_stale_cache_
     wait_for_problem(&node, "not_saved").await;
     std::fs::remove_dir(obstacle).unwrap();
     wait_until_cleared(&node, "not_saved").await;
-    let saved = load_last_good(data.path()).unwrap().unwrap();
-    assert_eq!(saved.multi_kv_config.primary, Some(StoreKind::Memberlist));
+    let saved = load_last_good(data.path(), &[]).unwrap().unwrap();
+    assert_eq!(saved.multi_kv_config.primary, Some(StoreName::MEMBERLIST));
     node.stop().await;
     fleet.take("node-1");
 

@@ -599,7 +599,7 @@ async fn a_collected_tombstone_is_not_mistaken_for_a_restore() {
 fn a_timeout_is_printed_briefly() {
     for (nanos, text) in [(6_666_666_666, "6.7s"), (2_000_000_000, "2s"), (333_333_333, "334ms")] {
         let error =
-            StoreError::Timeout { store: annulus::config::StoreKind::Consul, after: Duration::from_nanos(nanos) };
+            StoreError::Timeout { store: annulus::config::StoreName::CONSUL, after: Duration::from_nanos(nanos) };
         assert_eq!(error.to_string(), format!("consul did not answer within {text}"));
     }
 }
@@ -614,7 +614,7 @@ async fn size_of_matches_the_enforced_size_limit() {
         Value::new(notes)
     };
     let empty = store.size_of("key", &of(0)).unwrap();
-    assert_eq!((store.kind().limits_values(), empty.limit), (true, VALUE_LIMIT));
+    assert_eq!((store.name().limits_values(), empty.limit), (true, VALUE_LIMIT));
     let largest = empty.limit - empty.size;
     let fits = store.size_of("key", &of(largest)).unwrap();
     assert_eq!((fits.size, fits.is_over(), fits.is_near()), (VALUE_LIMIT, false, true));

@@ -27,7 +27,7 @@ async fn run(fleet: &Fleet) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_gossip_nodes_pass_the_store_suite() {
     let fleet = two_nodes(|_, _| {}).await;
-    assert_eq!(fleet.nodes[0].store().kind(), StoreKind::Memberlist);
+    assert_eq!(fleet.nodes[0].store().name(), StoreKind::Memberlist);
     run(&fleet).await;
     fleet.stop().await;
 }
@@ -127,7 +127,7 @@ mod slow {
             config.kv.multi.mirror_enabled = true;
         })
         .await;
-        assert_eq!(fleet.nodes[0].store().kind(), StoreKind::Multi);
+        assert_eq!(fleet.nodes[0].store().name(), StoreKind::Multi);
         run(&fleet).await;
         fleet.mirrored().await;
         fleet.stop().await;

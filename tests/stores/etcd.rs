@@ -439,7 +439,7 @@ async fn size_of_matches_the_enforced_size_limit() {
     // Configure the client first with the server's request size limit, then with a lower one.
     for (limit, room) in [(600_000, 590_000), (300_000, 290_000)] {
         let store = open(EtcdOptions { max_request_bytes: limit, ..config(etcd.host()) });
-        assert!(store.kind().limits_values());
+        assert!(store.name().limits_values());
         let empty = store.size_of("key", &of(0)).unwrap();
         let largest = empty.limit - empty.size - 8;
         assert!(largest > room, "{empty:?}");

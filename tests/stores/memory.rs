@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::clock::Now;
-use annulus::kv::{CasAction, Codecs, KeyChange, Kv, LwwMap, SharedStore, StoreError, StoreKind, Value, Watch};
+use annulus::kv::{
+    CasAction, Codecs, KeyChange, Kv, LwwMap, SharedStore, StoreError, StoreKind, StoreName, Value, Watch,
+};
 use annulus::stores::memory::Memory;
 use annulus_testkit::checks::store_suite::{self, Map, codecs};
 use futures_util::future::BoxFuture;
@@ -75,10 +77,10 @@ fn writes_retries_and_watches_need_no_runtime() {
 async fn every_operation_fails_while_the_store_is_unavailable() {
     let memory = Memory::new();
     let store = memory.store(codecs());
-    assert_eq!(store.kind(), StoreKind::InMemory);
+    assert_eq!(store.name(), StoreKind::InMemory);
     put(&store, "suite/k", 1).await;
     memory.set_available(false);
-    let unavailable = |error| matches!(error, StoreError::Unavailable { store: StoreKind::InMemory, .. });
+    let unavailable = |error| matches!(error, StoreError::Unavailable { store: StoreName::IN_MEMORY, .. });
     assert!(unavailable(store.get("suite/k").await.unwrap_err()));
     assert!(unavailable(store.list("").await.unwrap_err()));
     assert!(unavailable(store.cas("suite/k", Box::new(|_| CasAction::Keep)).await.unwrap_err()));

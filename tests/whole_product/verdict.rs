@@ -47,11 +47,10 @@ async fn compare(world: &World) -> Result<()> {
         _ => return Ok(()),
     };
     let stores = (nodes[0].primary, nodes[0].to);
-    let names = world.node(0).store_names();
     let mut step = Vec::new();
     for fleet in &mut fleets {
         fleet.nodes.iter_mut().for_each(|(node, ack)| *ack = acks.get(node).cloned());
-        step.extend(StepCheck { fleet, stores, names, overrides: &BTreeMap::new() }.preview(None, way).blockers);
+        step.extend(StepCheck { fleet, stores, overrides: &BTreeMap::new() }.preview(None, way).blockers);
     }
     let gates = |blockers: &[Blocker]| blockers.iter().map(|one| one.gate.clone()).collect::<BTreeSet<_>>();
     let agree = if way[0] == Stage::Dual {

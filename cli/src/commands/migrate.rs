@@ -194,7 +194,7 @@ impl MigrateCommand {
 /// Returns the store that the node migrates from, or `None` if it has one store.
 fn old_store(answer: &ApiResponse<Migration>) -> Option<StoreName> {
     let Progress::Multi(status) = &answer.progress else { return None };
-    Some(answer.store_name(if answer.stage < Some(Stage::Flipped) { status.primary } else { status.secondary }))
+    Some(if answer.stage < Some(Stage::Flipped) { status.primary } else { status.secondary })
 }
 
 fn status(
@@ -205,19 +205,19 @@ fn status(
 ) -> String {
     let mut rows = match (&answer.progress, &answer.guided) {
         // After the seal the old store is expected to go stale, so its lag and parity are not shown.
-        (Progress::Multi(_), Some(guided)) if guided.over => completed_rows(guided, answer),
+        (Progress::Multi(_), Some(guided)) if guided.over => completed_rows(guided),
         (Progress::Multi(status), _) => {
             let stage = answer.stage.map_or_else(|| "unknown".to_owned(), |at| format!("{at}: {}", at.about()));
             let mut rows = Rows::new("stage", &stage);
             rows.add("store", answer.store);
-            rows.add("primary", answer.store_name(status.primary));
+            rows.add("primary", status.primary);
             add_store_rows(&mut rows, status, answer);
             rows
         }
         (Progress::Solo { primary, .. }, _) => {
             let mut rows = Rows::new("stage", "solo: this node has one store, so there is nothing to migrate");
-            rows.add("store", answer.store_name(answer.store));
-            rows.add("primary", answer.store_name(*primary));
+            rows.add("store", answer.store);
+            rows.add("primary", primary);
             rows
         }
     };
@@ -243,19 +243,19 @@ fn status(
 }
 
 /// Returns the status of a sealed or finished migration: since when, and the remaining steps.
-fn completed_rows(guided: &GuidedMove, answer: &ApiResponse<Migration>) -> Rows {
+fn completed_rows(guided: &GuidedMove) -> Rows {
     let means = match guided.stage {
         Stage::Clean => "the migration is over for rings and values",
         _ => "rollback is no longer possible, and one step remains",
     };
     let mut rows = Rows::new("stage", &format!("{} since {} UTC: {means}", guided.stage, date(guided.since_unix_ms)));
-    rows.add("store", answer.store_name(guided.to));
+    rows.add("store", guided.to);
     guided.next_steps.iter().for_each(|step| rows.add("left to do", step));
     rows
 }
 
 fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &ApiResponse<Migration>) {
-    let secondary = answer.store_name(status.secondary);
+    let secondary = status.secondary;
     rows.add("secondary", secondary);
     let mirror = if status.mirror_enabled { "on" } else { "off" };
     if status.gates.iter().any(annulus::migration::Gate::marks_observer) {
@@ -283,7 +283,7 @@ fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &ApiRespons
         rows.add("shadow lookups", format!("{ring}: {compared} compared, {mismatched} mismatched"));
     }
     if let Some(PendingFlip { to, since_ms, reason }) = &status.pending_flip {
-        rows.add("pending flip", format!("to {}, for {}: {reason}", answer.store_name(*to), rounded_millis(*since_ms)));
+        rows.add("pending flip", format!("to {to}, for {}: {reason}", rounded_millis(*since_ms)));
     }
     if let Some(restore) = &status.restore {
         let progress = format!("{} of {} of {secondary}", restore.joined, count(restore.keys, "key"));
@@ -387,8 +387,8 @@ fn parity(parity: &ApiResponse<Parity>) -> String {
     };
     let mut rows = Rows::new("verdict", verdict);
     rows.add("scope", "the data only, including writes in flight; `annulus migrate preflight` judges a flip");
-    rows.add("primary", parity.store_name(report.primary));
-    rows.add("secondary", parity.store_name(report.secondary));
+    rows.add("primary", report.primary);
+    rows.add("secondary", report.secondary);
     let owners = percent(report.ownership_delta);
     let replicas = percent(report.replica_set_delta);
     rows.add("a flip moves", format!("{owners} of the ring, replica sets {replicas}"));

@@ -94,9 +94,9 @@ fn text(fleet: &ApiResponse<Fleet>, view: &View) -> anyhow::Result<String> {
             _ => "",
         };
         let is_bad = node.state.is_faulty() || !node.dead_in.is_empty();
-        let index = fleet.nodes.iter().position(|one| Some(&one.name) == node.member.as_ref());
-        let summary = index.and_then(|index| Some((index, fleet.nodes[index].summary.as_ref()?)));
-        let Some((index, said)) = summary.filter(|_| !node.state.is_faulty()) else {
+        let member = fleet.nodes.iter().find(|one| Some(&one.name) == node.member.as_ref());
+        let summary = member.and_then(|one| one.summary.as_ref());
+        let Some(said) = summary.filter(|_| !node.state.is_faulty()) else {
             let state = format!("{}{note}", node.state);
             let mut cells = vec![cell(&node.id), cell(state), cell(dead_rings(node))];
             cells.resize(columns.len(), cell("-"));
@@ -104,7 +104,6 @@ fn text(fleet: &ApiResponse<Fleet>, view: &View) -> anyhow::Result<String> {
             continue;
         };
         let rings = said.rings.iter().map(|ring| format!("{} {}/{}", ring.name, ring.healthy, ring.instances));
-        let store = fleet.store_names_in(&format!("/nodes/{index}/summary")).of(said.store);
         let stage = said.preflight.as_ref().map_or(String::new(), |preflight| format!(" ({})", preflight.stage));
         let mark = match said.problems.is_empty() {
             _ if is_bad || said.state != "ready" => Highlight::Bad,
@@ -115,7 +114,7 @@ fn text(fleet: &ApiResponse<Fleet>, view: &View) -> anyhow::Result<String> {
             cell(&node.id),
             cell(format!("{}{note}", said.state)),
             cell(rings.collect::<Vec<_>>().join(", ")),
-            cell(format!("{store}{stage}")),
+            cell(format!("{}{stage}", said.store)),
             cell(said.problems.len()),
             cell(&said.version),
         ];

@@ -85,8 +85,7 @@ impl Condition {
                 }
             },
             Self::Primary(wanted) => {
-                let primary =
-                    node.store_name(node.preflight.as_ref().map_or(node.store, |preflight| preflight.primary));
+                let primary = node.preflight.as_ref().map_or(node.store, |preflight| preflight.primary);
                 (primary != *wanted).then(|| format!("it reads {primary}"))
             }
         }
@@ -139,8 +138,10 @@ impl Wait {
             let Err(unknown) = wanted.as_str().parse::<StoreKind>() else { continue };
             for client in clients {
                 let Ok(node) = client.get::<Summary>("/api/v1/summary").await else { continue };
-                let custom: String = node.store_names().custom().map(|name| format!(", {name}")).collect();
-                let is_known = node.store_names().reported_as(*wanted).is_some();
+                let stores = node.stores();
+                let custom: String =
+                    stores.iter().filter(|name| name.is_custom()).map(|name| format!(", {name}")).collect();
+                let is_known = stores.contains(wanted);
                 anyhow::ensure!(is_known, "{}: {unknown}{custom}", escape(&node.node));
             }
         }

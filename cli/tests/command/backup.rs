@@ -57,7 +57,7 @@ async fn single(build: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Application {
 }
 
 async fn on_backend(backend: &MemoryBackend, build: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Application {
-    let configure = |config: &mut Config| config.kv = Config::builder("a").store_named(name("old")).build().unwrap().kv;
+    let configure = |config: &mut Config| config.kv = Config::builder("a").store(name("old")).build().unwrap().kv;
     Application::start("a", configure, |builder| build(builder.backend("old", backend.clone()))).await
 }
 
@@ -66,7 +66,7 @@ fn name(store: &str) -> annulus::config::StoreName {
 }
 
 fn mirrored(config: &mut Config, primary: &str, secondary: &str) {
-    config.kv = Config::builder("a").multi_named(name(primary), name(secondary)).build().unwrap().kv;
+    config.kv = Config::builder("a").multi(name(primary), name(secondary)).build().unwrap().kv;
     config.kv.multi.mirror_enabled = true;
 }
 

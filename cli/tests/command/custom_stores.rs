@@ -30,7 +30,7 @@ fn the_agent_and_the_check_reject_an_unregistered_store() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_name_both_custom_stores() {
     let [redis, postgres] = ["redis", "postgres"].map(|name| name.parse::<StoreName>().unwrap());
-    let config = Config::builder("a").multi_named(redis, postgres).http_listen("127.0.0.1:0").build().unwrap();
+    let config = Config::builder("a").multi(redis, postgres).http_listen("127.0.0.1:0").build().unwrap();
     let server = Server::from_config(&config.http).await.unwrap().unwrap();
     let builder = Node::builder(config).http_by_host().backend("redis", MemoryBackend::default());
     let node = builder.backend("postgres", MemoryBackend::default()).start().await.unwrap();

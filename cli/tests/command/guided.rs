@@ -31,7 +31,7 @@ impl Running {
     async fn start(backends: &Backends, stores: [&str; 2], steady_for: Duration) -> Self {
         let [from, to] = stores.map(|name| name.parse::<StoreName>().unwrap());
         let config = Config::builder("a").address("127.0.0.1:1").bind([127, 0, 0, 1].into(), 0);
-        let mut config = config.multi_named(from, to).http_listen("127.0.0.1:0").build().unwrap();
+        let mut config = config.multi(from, to).http_listen("127.0.0.1:0").build().unwrap();
         config.rings = vec![RingConfig::named("ring")];
         config.rings[0].heartbeat_period = Duration::from_secs(1);
         config.migration.enabled = true;

@@ -30,7 +30,7 @@ impl Stores {
         let token = NamedTempFile::new().unwrap();
         std::fs::write(&token, TOKEN).unwrap();
         let [old, new] = ["old", "new"].map(|name| name.parse::<StoreName>().unwrap());
-        let config = Config::builder("a").address("127.0.0.1:1").multi_named(old, new).http_listen("127.0.0.1:0");
+        let config = Config::builder("a").address("127.0.0.1:1").multi(old, new).http_listen("127.0.0.1:0");
         let mut config = config.build().unwrap();
         config.http.admin_token_file = token.path().to_str().unwrap().into();
         configure(&mut config);

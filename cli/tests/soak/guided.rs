@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use annulus::config::StoreKind;
+use annulus::config::StoreName;
 use annulus::http::types::GuideOrder;
 use annulus::migration::{Stage, Step};
 use annulus::testing::{Cluster, RING};
@@ -42,8 +42,8 @@ struct Scenario {
 fn phase(node: &Node) -> Option<usize> {
     let status = node.migration().expect("the node has two stores");
     (!status.waiting_for_runtime).then_some(match (status.primary, status.mirror_enabled) {
-        (StoreKind::InMemory, false) => 0,
-        (StoreKind::InMemory, true) => 1,
+        (StoreName::IN_MEMORY, false) => 0,
+        (StoreName::IN_MEMORY, true) => 1,
         (_, true) => 2,
         (_, false) => 3,
     })
@@ -270,7 +270,7 @@ fn beside_a_runtime_file(seed: u64) {
         file.write(text);
         cluster.advance(30 * SECOND);
         let stores = cluster.nodes().map(|node| node.migration().unwrap().primary).collect::<Vec<_>>();
-        assert_eq!(stores, [StoreKind::Memberlist; NODES], "with the file {text:?}");
+        assert_eq!(stores, [StoreName::MEMBERLIST; NODES], "with the file {text:?}");
     }
     cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Wired))).unwrap();
     guided::wait_for(&cluster, 0, Stage::Wired);

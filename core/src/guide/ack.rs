@@ -8,7 +8,7 @@ use super::epoch::{Epoch, EpochId, Stage, Step, starts_another};
 use super::follower::Follower;
 use super::gates::{closed, reached, reached_under};
 use super::summary::{NOT_ANSWERED, summarize};
-use crate::kv::{StoreKind, StoreNames};
+use crate::kv::StoreName;
 use crate::migration::gates::{MAJORITY, SKEW, Transition, VERSIONS, check_override};
 use crate::migration::{MigrationStatus, Objection, minor_version};
 
@@ -33,7 +33,7 @@ pub struct Ack {
     /// Whether the node leads the migration.
     pub leads: bool,
     /// The store that the node reads.
-    pub primary: StoreKind,
+    pub primary: StoreName,
     /// Whether the node mirrors writes to the secondary store.
     pub mirror: bool,
     /// The node's Annulus version.
@@ -139,7 +139,7 @@ impl Ack {
         own: &str,
         status: &MigrationStatus,
         extra_blockers: &[(&str, Objection)],
-        stores: (StoreKind, StoreKind),
+        stores: (StoreName, StoreName),
     ) -> Self {
         let mut ack = Self {
             epoch: EpochId::default(),
@@ -198,9 +198,9 @@ impl Ack {
     }
 
     /// Formats the result of `blocking_gates` as one message.
-    pub(super) fn describe_blockers(&self, epoch: &Epoch, names: StoreNames) -> Option<String> {
+    pub(super) fn describe_blockers(&self, epoch: &Epoch) -> Option<String> {
         let describe = |(gate, reason): (&String, &Objection)| {
-            format!("{gate}: {}{}", if reason.is_unknown() { "unknown: " } else { "" }, reason.describe(names))
+            format!("{gate}: {}{reason}", if reason.is_unknown() { "unknown: " } else { "" })
         };
         let held: Vec<String> = self.blocking_gates(epoch).map(describe).collect();
         (!held.is_empty()).then(|| held.join("; "))

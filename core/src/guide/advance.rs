@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use super::ack::{Ack, Fleet, stage_mismatch};
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::verdict::{StepCheck, describe};
-use crate::kv::StoreNames;
 use crate::wording::list;
 
 /// Maximum number of canaries that a reason names.
@@ -29,13 +28,7 @@ pub enum Next {
 /// `timed_out` means that the current step has timed out. `soaked` means that the canaries have been healthy for the soak
 /// time.
 #[must_use]
-pub fn advance(
-    (id, latest): (&EpochId, &Epoch),
-    fleet: &Fleet,
-    timed_out: bool,
-    soaked: bool,
-    names: StoreNames,
-) -> Next {
+pub fn advance((id, latest): (&EpochId, &Epoch), fleet: &Fleet, timed_out: bool, soaked: bool) -> Next {
     let stage = latest.stage;
     let goal = latest.goal;
     if fleet.nodes.is_empty() {
@@ -57,7 +50,7 @@ pub fn advance(
             (None, waits) => Next::Wait(waits),
         },
         Step::Prepare { next } => {
-            let check = StepCheck { fleet, stores: (latest.from, latest.to), names, overrides: &latest.overrides };
+            let check = StepCheck { fleet, stores: (latest.from, latest.to), overrides: &latest.overrides };
             match describe(&check.verdict(Some(id), &[stage, *next]).blockers) {
                 waits if waits.is_empty() => {
                     let only = latest.canary.clone().filter(|_| (stage, *next) == (Stage::Shadow, Stage::Flipped));
@@ -73,7 +66,7 @@ pub fn advance(
             let gone = only.iter().flatten().filter(|node| !fleet.nodes.contains_key(*node));
             let gone: Vec<String> = gone.map(|node| format!("canary {node} is not alive")).collect();
             // Canaries must stay healthy.
-            let unhealthy = |ack: &Ack| only.as_ref().and_then(|_| ack.describe_blockers(latest, names));
+            let unhealthy = |ack: &Ack| only.as_ref().and_then(|_| ack.describe_blockers(latest));
             let missing = |node: &str, ack: &Ack| match is_included(node) {
                 true => stage_mismatch(ack, *next).or_else(|| unhealthy(ack)),
                 false => stage_mismatch(ack, stage),
@@ -90,7 +83,7 @@ pub fn advance(
                 (true, Some(_)) => {
                     // Check the gates of the non-canary nodes again, because their acknowledgements of the prepare step
                     // are old by now.
-                    let held = fleet.blockers(id, |_, ack| ack.describe_blockers(latest, names));
+                    let held = fleet.blockers(id, |_, ack| ack.describe_blockers(latest));
                     match soaked {
                         true if held.is_empty() => issue(stage, Step::Commit { next: *next, only: None }, goal),
                         _ if timed_out => issue(stage, Step::Return, stage),
@@ -139,7 +132,7 @@ fn is_conflicting(one: &EpochId, id: &EpochId) -> bool {
 ///
 /// # Errors
 /// Returns a message if `goal` is an earlier stage and the fleet is sealed or is committing the seal.
-pub fn retarget((id, latest): (&EpochId, &Epoch), goal: Stage, names: StoreNames) -> Result<Epoch, String> {
+pub fn retarget((id, latest): (&EpochId, &Epoch), goal: Stage) -> Result<Epoch, String> {
     let Epoch { stage, step, .. } = latest;
     // If a commit is in progress, use the later of its two stages. During the seal, some nodes may already have stopped
     // writing to the old store.
@@ -148,10 +141,7 @@ pub fn retarget((id, latest): (&EpochId, &Epoch), goal: Stage, names: StoreNames
         _ => *stage,
     };
     if goal < furthest && furthest >= Stage::Sealed {
-        return Err(format!(
-            "cannot roll back: the fleet is at {furthest} and no longer writes to {}",
-            names.of(latest.from)
-        ));
+        return Err(format!("cannot roll back: the fleet is at {furthest} and no longer writes to {}", latest.from));
     }
     let step = match step {
         // The current commit already moves toward the new goal.

@@ -23,7 +23,7 @@ use super::participants::Participants;
 use super::progress::annotate;
 use crate::clock::Now;
 use crate::cold::CollectMap as _;
-use crate::kv::{Mergeable as _, StoreKind, StoreNames};
+use crate::kv::{Mergeable as _, StoreName};
 use crate::migration::gates::{GATES, MAJORITY, Rule, Source, Transition};
 use crate::migration::{Gate, MigrationStatus, Objection, Progress, RuntimeMulti};
 use crate::swim::Member;
@@ -39,11 +39,7 @@ pub struct CoordinatorConfig {
     /// The node's name.
     pub own: String,
     /// The old store and the new one.
-    pub stores: (StoreKind, StoreKind),
-    /// The names of the custom stores. Decisions and acknowledgements identify a custom store only by a placeholder. If
-    /// there is a custom store, the caller must therefore pass in only decisions and acknowledgements for this pair of
-    /// stores.
-    pub names: StoreNames,
+    pub stores: (StoreName, StoreName),
     /// The node's Annulus version.
     pub version: &'static str,
     /// Whether there is a runtime file to wait for.
@@ -286,7 +282,7 @@ impl Coordinator {
                 (name, Some(closed)) => closed.get(name).cloned(),
                 (_, None) => Some(Objection::Unchecked { reason: "the node is starting".to_owned() }),
             };
-            Gate::new(rule.name, objection.map_or_else(|| Ok(rule.condition.to_owned()), Err), self.config.names)
+            Gate::new(rule.name, objection.map_or_else(|| Ok(rule.condition.to_owned()), Err))
         };
         let guided = GATES.iter().filter(|rule| matches!(rule.source, Source::Ring(_) | Source::Coordinator));
         guided.filter(|rule| rule.blocks.contains(&Transition::Flip)).map(gate).collect()

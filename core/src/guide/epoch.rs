@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::kv::StoreKind;
+use super::placeholders::Translation;
+use crate::kv::StoreName;
 use crate::migration::RuntimeMulti;
 
 /// A stage of a migration from one store to another. Live nodes are at most one stage apart.
@@ -95,7 +96,7 @@ impl Stage {
 
     /// Returns the primary store and mirror setting for this stage of a migration from `from` to `to`.
     #[must_use]
-    pub fn runtime(self, from: StoreKind, to: StoreKind) -> RuntimeMulti {
+    pub fn runtime(self, from: StoreName, to: StoreName) -> RuntimeMulti {
         let (primary, mirror) = match self {
             Self::Wired => (from, false),
             Self::Dual | Self::Shadow => (from, true),
@@ -129,9 +130,6 @@ pub enum Step {
 }
 
 /// One decision in a guided migration. It stays in effect until a later one replaces it.
-///
-/// Each pair of stores that includes a custom store has its own decision log. The decisions in that log hold
-/// placeholders for custom stores, which [`StoreNames`](crate::kv::StoreNames) translates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Epoch {
     /// The sequence number: the previous decision's number plus one.
@@ -139,9 +137,9 @@ pub struct Epoch {
     /// The [hash](EpochId::hash) of the previous decision. Empty for the first decision.
     pub previous: String,
     /// The old store.
-    pub from: StoreKind,
+    pub from: StoreName,
     /// The new store.
-    pub to: StoreKind,
+    pub to: StoreName,
     /// The fleet's current stage.
     pub stage: Stage,
     /// The step in progress.
@@ -169,7 +167,7 @@ pub struct Epoch {
 pub struct EpochId {
     /// The decision's sequence number.
     pub number: u64,
-    /// The first 16 bytes of the SHA-256 of the decision's JSON, in hexadecimal.
+    /// The first 16 bytes of the SHA-256 of the decision's JSON as it is stored, in hexadecimal.
     pub hash: String,
 }
 
@@ -177,8 +175,10 @@ impl Epoch {
     /// Computes the decision's ID.
     #[must_use]
     pub fn id(&self) -> EpochId {
+        let hiding = Translation::to_placeholders(&[self.from, self.to]);
+        let stored = Self { from: hiding.name(self.from), to: hiding.name(self.to), ..self.clone() };
         // Cannot fail: all map keys are strings and the output is in memory.
-        let text = serde_json::to_vec(self).unwrap_or_default();
+        let text = serde_json::to_vec(&stored).unwrap_or_default();
         let hash = Sha256::digest(text).iter().take(16).map(|byte| format!("{byte:02x}")).collect();
         EpochId { number: self.number, hash }
     }
@@ -209,7 +209,7 @@ impl Epoch {
 /// Returns whether `latest` finished a migration, and an order for `goal` starts another on a node with these `stores`:
 /// between other stores, or in the opposite direction.
 #[must_use]
-pub fn starts_another(latest: &Epoch, stores: (StoreKind, StoreKind), goal: Stage) -> bool {
+pub fn starts_another(latest: &Epoch, stores: (StoreName, StoreName), goal: Stage) -> bool {
     let is_same = stores == (latest.from, latest.to);
     let is_opposite = stores == (latest.to, latest.from);
     latest.stage == Stage::Clean && !is_same && (!is_opposite || goal < Stage::Sealed)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::epoch::{Epoch, Stage};
 use crate::cold::CollectMap as _;
-use crate::kv::StoreKind;
+use crate::kv::StoreName;
 use crate::migration::gates::{ROLLBACK, Transition, rollback_blockers};
 use crate::migration::{MigrationStatus, Objection, Rollback, RuntimeMulti};
 
@@ -29,7 +29,7 @@ impl Transition {
 /// Some stages have the same store settings, so the settings alone do not identify the stage. If they match `target`,
 /// this returns `target`.
 #[must_use]
-pub fn reached(status: &MigrationStatus, target: Stage, (from, to): (StoreKind, StoreKind)) -> Stage {
+pub fn reached(status: &MigrationStatus, target: Stage, (from, to): (StoreName, StoreName)) -> Stage {
     let is = |stage: Stage| {
         let RuntimeMulti { primary, mirror_enabled } = stage.runtime(from, to);
         Some(status.primary) == primary && Some(status.mirror_enabled) == mirror_enabled

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use super::chain::Chain;
 use super::epoch::{Epoch, Stage, Step};
 use super::summary::summarize;
-use crate::kv::StoreNames;
 use crate::migration::gates::{LEFTOVERS, PARITY};
 use crate::migration::{Blocker, Gate, GateState, ParityReport};
 
@@ -44,7 +43,7 @@ impl LastCheck {
 
     /// Returns the blocker that follows from a node's comparison and from its `gates` after that comparison.
     #[must_use]
-    pub fn blocker(self, compared: Result<&ParityReport, &str>, gates: &[Gate], names: StoreNames) -> Option<Blocker> {
+    pub fn blocker(self, compared: Result<&ParityReport, &str>, gates: &[Gate]) -> Option<Blocker> {
         if self == Self::Flip {
             let gate = gates.iter().find(|gate| !gate.open && gate.name == PARITY)?;
             return Some(Blocker::of_fleet(PARITY, gate.state(), gate.reason.clone()));
@@ -61,8 +60,8 @@ impl LastCheck {
                 if keys.is_empty() {
                     return None;
                 }
-                let primary = names.of(report.primary);
-                let secondary = names.of(report.secondary);
+                let primary = report.primary;
+                let secondary = report.secondary;
                 let keys = summarize(&keys);
                 let reason = format!(
                     "{secondary} and {primary} differ in {keys}. Decide with `annulus migrate resolve`, or merge the \

@@ -9,7 +9,6 @@ use super::advance::{Next, advance};
 use super::epoch::{Epoch, EpochId, Step};
 use super::progress::{Counts, Work, keys_done};
 use super::summary::summarize;
-use crate::kv::StoreNames;
 use crate::migration::{Objection, millis};
 
 /// How long a canary may be unhealthy before the flip is rolled back.
@@ -83,7 +82,6 @@ impl Leader {
         fleet: &Fleet,
         patience: Patience,
         now: Instant,
-        names: StoreNames,
     ) -> Next {
         let before = self.0.take();
         if let Some(reason) = fleet.minority(&latest.overrides) {
@@ -95,7 +93,7 @@ impl Leader {
         timers.update_canaries((id, latest), fleet, patience, now);
         let soak = Duration::from_millis(latest.soak_ms);
         let soaked = now.saturating_duration_since(timers.changed) > soak;
-        let waits = match advance((id, latest), fleet, false, soaked, names) {
+        let waits = match advance((id, latest), fleet, false, soaked) {
             Next::Wait(waits) => Some(waits),
             Next::Soak => None,
             next => return next,
@@ -104,7 +102,7 @@ impl Leader {
         if now.saturating_duration_since(timers.since) <= timers.timeout(soak, patience) {
             return waits.map_or(Next::Soak, Next::Wait);
         }
-        match advance((id, latest), fleet, true, soaked, names) {
+        match advance((id, latest), fleet, true, soaked) {
             Next::Issue(epoch) if epoch.goal != latest.goal => {
                 let waited = waits.map_or_else(
                     || "the canaries to stay healthy".to_owned(),

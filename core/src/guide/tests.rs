@@ -12,15 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 use crate::clock::Now;
-use crate::kv::StoreKind;
+use crate::kv::StoreName;
 use crate::migration::{MigrationStatus, MultiCore, Objection, Rollback};
 
-const STORES: (StoreKind, StoreKind) = (StoreKind::Consul, StoreKind::Memberlist);
+const STORES: (StoreName, StoreName) = (StoreName::CONSUL, StoreName::MEMBERLIST);
 
 /// Returns the settings of a coordinator without a runtime file.
 fn config(own: &str) -> CoordinatorConfig {
     CoordinatorConfig {
-        names: crate::kv::StoreNames::default(),
         own: own.to_owned(),
         stores: STORES,
         version: "",
@@ -61,8 +60,8 @@ fn rest(stage: Stage, goal: Stage) -> Epoch {
     Epoch {
         number: 0,
         previous: String::new(),
-        from: StoreKind::Consul,
-        to: StoreKind::Memberlist,
+        from: StoreName::CONSUL,
+        to: StoreName::MEMBERLIST,
         stage,
         step: Step::Rest,
         goal,
@@ -86,7 +85,7 @@ fn ack(follower: &Follower, stage: Stage) -> Ack {
         closed: BTreeMap::new(),
         no_way_back: false,
         leads: false,
-        primary: StoreKind::Consul,
+        primary: StoreName::CONSUL,
         mirror: true,
         version: String::new(),
         unix_ms: 0,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::ack::{Fleet, stage_mismatch};
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::summary::{NOT_ANSWERED, summarize};
-use crate::kv::{StoreKind, StoreNames};
+use crate::kv::StoreName;
 use crate::migration::gates::{MAJORITY, OTHERS, RESPONSE, ROLLBACK, Transition};
 use crate::migration::{Blocker, FlipVerdict, Gate, GateState, Objection, RuntimeMulti, verdict_of};
 
@@ -15,9 +15,7 @@ pub struct StepCheck<'a> {
     /// The nodes and their acknowledgements.
     pub fleet: &'a Fleet,
     /// The old store and the new one.
-    pub stores: (StoreKind, StoreKind),
-    /// The names of the custom stores.
-    pub names: StoreNames,
+    pub stores: (StoreName, StoreName),
     /// The gates to treat as open, each with the operator's reason.
     pub overrides: &'a BTreeMap<String, String>,
 }
@@ -48,8 +46,7 @@ impl StepCheck<'_> {
         let [stage, _, ..] = *way else { return verdict_of(Vec::new(), &[]) };
         let mut found = Vec::new();
         for (node, ack) in &self.fleet.nodes {
-            let mut add =
-                |gate: &str, why| found.push(Blocker::of_node(node, &Gate::new(gate.to_owned(), Err(why), self.names)));
+            let mut add = |gate: &str, why| found.push(Blocker::of_node(node, &Gate::new(gate.to_owned(), Err(why))));
             let Some(ack) = ack.as_ref().filter(|ack| decision.is_none_or(|id| ack.epoch == *id)) else {
                 add(RESPONSE, Objection::Unchecked { reason: NOT_ANSWERED.to_owned() });
                 continue;
@@ -69,7 +66,7 @@ impl StepCheck<'_> {
     fn others(&self, stage: Stage, next: Stage) -> Option<Blocker> {
         Transition::between(stage, next).filter(|step| !self.fleet.others.is_empty() && step.waits_for(OTHERS))?;
         let RuntimeMulti { primary, mirror_enabled } = stage.runtime(self.stores.0, self.stores.1);
-        let primary = self.names.of(primary.unwrap_or(self.stores.0));
+        let primary = primary.unwrap_or(self.stores.0);
         let mirror = mirror_enabled.unwrap_or_default();
         let others = summarize(&self.fleet.others.iter().cloned().collect::<Vec<_>>());
         let reason = format!(

@@ -61,7 +61,7 @@ use self::state::slot::Slot;
 pub use self::state::tombstone_counts::TombstoneCount;
 use super::codec::{Codecs, KeyCodec};
 use super::pair;
-use super::store::{CasAction, CasOutcome, Entry, StoreError, StoreKind};
+use super::store::{CasAction, CasOutcome, Entry, StoreError, StoreName};
 use super::value::Value;
 use crate::clock::Now;
 use crate::wire::compact::is_compact;
@@ -280,7 +280,7 @@ impl GossipStore {
     fn codec(&self, key: &str, operation: &'static str) -> Result<Arc<KeyCodec>, StoreError> {
         let codec = self.codecs.of_key(key).ok_or_else(|| StoreError::NoCodec { key: key.to_owned() })?;
         pair::check_key(key).map_err(|error| StoreError::Refused {
-            store: StoreKind::Memberlist,
+            store: StoreName::MEMBERLIST,
             operation,
             key: key.to_owned(),
             reason: error.to_string(),

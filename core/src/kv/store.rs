@@ -16,7 +16,7 @@ pub use futures_core::future::BoxFuture;
 
 pub use self::error::StoreError;
 pub use self::kind::StoreKind;
-pub use self::name::{InvalidStoreName, StoreName, StoreNames};
+pub use self::name::{InvalidStoreName, StoreName};
 pub use super::cas::{CasAction, CasFn, CasOutcome, Decide};
 use super::confirmation::Confirmer;
 use super::value::Value;
@@ -102,14 +102,8 @@ impl ValueSize {
 ///
 /// Every operation may be cancelled by dropping its future; a dropped write may or may not have happened.
 pub trait Store: Send + Sync + 'static {
-    /// Returns the kind of store: `memberlist`, `consul`, `etcd`, `inmemory` or `multi`. A custom store returns the
-    /// placeholder `multi`, so prefer [`Store::name`].
-    fn kind(&self) -> StoreKind;
-
-    /// Returns the store's name. The default is the name of its [kind](Store::kind).
-    fn name(&self) -> StoreName {
-        self.kind().into()
-    }
+    /// Returns the store's name: `memberlist`, `consul`, `etcd`, `inmemory`, `multi`, or that of a custom store.
+    fn name(&self) -> StoreName;
 
     /// Returns the current entry, or `None` if the key does not exist.
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;

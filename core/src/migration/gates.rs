@@ -87,11 +87,11 @@ impl Facts<'_> {
 }
 
 fn mirror_gate(facts: &Facts<'_>, _: Now) -> Option<Gate> {
-    Some(facts.shared.gate(MIRROR, if facts.mirrors() { Ok("on".to_owned()) } else { Err(Objection::MirrorOff) }))
+    Some(Gate::new(MIRROR, if facts.mirrors() { Ok("on".to_owned()) } else { Err(Objection::MirrorOff) }))
 }
 
 fn observer_gate(Facts { shared, .. }: &Facts<'_>, _: Now) -> Option<Gate> {
-    shared.config.observer.then(|| shared.gate(OBSERVER, Ok("this node writes to no store (node.observer)".to_owned())))
+    shared.config.observer.then(|| Gate::new(OBSERVER, Ok("this node writes to no store (node.observer)".to_owned())))
 }
 
 fn parity_gate(facts: &Facts<'_>, now: Now) -> Option<Gate> {
@@ -103,7 +103,7 @@ fn parity_gate(facts: &Facts<'_>, now: Now) -> Option<Gate> {
     }
 
     Some(match overruling {
-        Some(objection) => Gate { warning: gate.warning, ..shared.gate(PARITY, Err(objection)) },
+        Some(objection) => Gate { warning: gate.warning, ..Gate::new(PARITY, Err(objection)) },
         None => gate,
     })
 }
@@ -119,14 +119,14 @@ fn propagation_gate(facts: &Facts<'_>, _: Now) -> Option<Gate> {
         Some(worst_ms) if worst_ms >= limit_ms => Err(Objection::SlowBeacons { worst_ms, limit_ms }),
         Some(worst_ms) => Ok(format!("gossip beacons take up to {worst_ms} ms (limit {limit_ms} ms)")),
     };
-    Some(facts.shared.gate(PROPAGATION, state))
+    Some(Gate::new(PROPAGATION, state))
 }
 
 fn outbox_gate(Facts { shared, .. }: &Facts<'_>, now: Now) -> Gate {
     // Writes that are merely in flight do not close the gate.
     let outbox = &shared.durable.outbox[shared.other().index()];
     let age = outbox.oldest().map_or(Duration::ZERO, |oldest| now.mono.saturating_duration_since(oldest));
-    let store = shared.other_kind();
+    let store = shared.other_name();
     let is_old = !shared.config.tombstone_ttl.is_zero() && age >= shared.config.tombstone_ttl;
     let state = if is_old && shared.refused(now).is_some() && outbox.waits_for_source() {
         Err(Objection::Unchecked { reason: format!("old queued writes wait for {}", shared.primary_name()) })
@@ -141,7 +141,7 @@ fn outbox_gate(Facts { shared, .. }: &Facts<'_>, now: Now) -> Gate {
             store = shared.other_name()
         ))
     };
-    let mut gate = shared.gate(OUTBOX, state);
+    let mut gate = Gate::new(OUTBOX, state);
     // Append the store's error, which may name a key that the store keeps rejecting.
     if let Some(error) = outbox.error().filter(|_| !gate.open) {
         gate.reason = format!("{}: {error}", gate.reason);
@@ -153,5 +153,5 @@ fn lag_gate(Facts { shared, .. }: &Facts<'_>, now: Now) -> Gate {
     let lag_ms = millis(shared.mirror_lag(now));
     let limit_ms = millis(shared.config.heartbeat_timeout / 4);
     let text = format!("{lag_ms} ms (limit {limit_ms} ms)");
-    shared.gate(LAG, if lag_ms < limit_ms { Ok(text) } else { Err(Objection::MirrorLags { lag_ms, limit_ms }) })
+    Gate::new(LAG, if lag_ms < limit_ms { Ok(text) } else { Err(Objection::MirrorLags { lag_ms, limit_ms }) })
 }

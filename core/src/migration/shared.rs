@@ -26,13 +26,11 @@ use super::model::config::MultiConfig;
 use super::model::config::side::Side;
 use super::model::event::MigrationEvent;
 use super::model::message::Output;
-use super::model::objection::Objection;
 use super::model::queued::Deletion;
 use super::model::record::Permit;
-use super::model::status::Gate;
 use super::model::view::{Phase, View};
 use crate::clock::Now;
-use crate::kv::{StoreKind, StoreName, Value};
+use crate::kv::{StoreName, Value};
 
 /// Multiplier for the comparison interval when the secondary is a remote server, where each comparison costs reads.
 pub(super) const REMOTE_FACTOR: u32 = 6;
@@ -124,16 +122,6 @@ impl Shared {
         self.config.name(self.other())
     }
 
-    /// Creates a gate whose reason names this node's stores.
-    pub(super) fn gate(&self, name: &'static str, state: Result<String, Objection>) -> Gate {
-        Gate::new(name, state, self.config.names())
-    }
-
-    /// Returns the `StoreKind` that status types use for the primary. For a custom store, this is a placeholder.
-    pub(super) fn primary_kind(&self) -> StoreKind {
-        self.config.kind(self.durable.primary)
-    }
-
     /// Returns whether this node, and every other one that it knows from the record, reads `store`.
     pub(super) fn fleet_reads(&self, store: StoreName) -> bool {
         self.primary_name() == store && self.durable.record.known.all_read(store)
@@ -142,11 +130,6 @@ impl Shared {
     /// Returns the secondary's side.
     pub(super) fn other(&self) -> Side {
         self.durable.primary.other()
-    }
-
-    /// Returns the `StoreKind` that status types use for the secondary. For a custom store, this is a placeholder.
-    pub(super) fn other_kind(&self) -> StoreKind {
-        self.config.kind(self.other())
     }
 
     pub(super) fn event(&mut self, event: MigrationEvent) {

@@ -119,13 +119,12 @@ pub enum NodeEvent {
         /// A human-readable description.
         what: String,
     },
-    /// This node flipped: it switched its primary to the other store. A custom store appears as a placeholder, which
-    /// [`Node::store_names`](crate::Node::store_names) translates.
+    /// This node flipped: it switched its primary to the other store.
     Flipped {
         /// The previous primary.
-        from: annulus_core::kv::StoreKind,
+        from: annulus_core::kv::StoreName,
         /// The new primary.
-        to: annulus_core::kv::StoreKind,
+        to: annulus_core::kv::StoreName,
         /// Time from the decision to the switch.
         took: Duration,
     },

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use annulus_core::kv::codec::Scope;
 use annulus_core::kv::gossip::transfer::ScopeStatus;
-use annulus_core::kv::{Codecs, StoreError, StoreKind};
+use annulus_core::kv::{Codecs, StoreError, StoreKind, StoreName};
 
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
@@ -172,7 +172,7 @@ impl CatchUp {
             return Some(Ok(()));
         }
         if published.closed {
-            return Some(Err(StoreError::Closed(StoreKind::Memberlist)));
+            return Some(Err(StoreError::Closed(StoreName::MEMBERLIST)));
         }
         let reason = statuses.find_map(|status| status?.stalled.as_ref())?;
         Some(Err(StoreError::unavailable(StoreKind::Memberlist, reason)))

@@ -8,7 +8,7 @@ use actix::Addr;
 use annulus_core::clock::Now;
 use annulus_core::kv::gossip::GossipStore;
 use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Decide, Entry, Reads, Store, StoreError, StoreKind, Value, Watch,
+    BoxFuture, CasFn, CasOutcome, Decide, Entry, Reads, Store, StoreError, StoreName, Value, Watch,
 };
 use futures_util::{StreamExt as _, stream};
 use rand::RngExt as _;
@@ -147,7 +147,7 @@ impl GossipClient {
         let outcome = outcome?;
         match sent? {
             Ok(()) => Ok(outcome),
-            Err(reason) => Err(StoreError::Unavailable { store: StoreKind::Memberlist, reason }),
+            Err(reason) => Err(StoreError::Unavailable { store: StoreName::MEMBERLIST, reason }),
         }
     }
 
@@ -187,17 +187,17 @@ impl GossipClient {
     }
 }
 
-const CLOSED: StoreError = StoreError::Closed(StoreKind::Memberlist);
+const CLOSED: StoreError = StoreError::Closed(StoreName::MEMBERLIST);
 
 /// Waits for an actor's response, with a timeout.
 async fn with_timeout<T>(answer: impl Future<Output = T>) -> Result<T, StoreError> {
-    let late = |_| StoreError::Timeout { store: StoreKind::Memberlist, after: REQUEST_TIMEOUT };
+    let late = |_| StoreError::Timeout { store: StoreName::MEMBERLIST, after: REQUEST_TIMEOUT };
     tokio::time::timeout(REQUEST_TIMEOUT, answer).await.map_err(late)
 }
 
 impl Store for GossipClient {
-    fn kind(&self) -> StoreKind {
-        StoreKind::Memberlist
+    fn name(&self) -> StoreName {
+        StoreName::MEMBERLIST
     }
 
     fn refuses_key(&self, key: &str) -> Option<String> {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use annulus_core::kv::StoreKind;
+use annulus_core::kv::{StoreKind, StoreName};
 use annulus_core::sharding::Endpoint;
 use annulus_core::swim::{Networks, SwimConfig};
 use annulus_core::wire::{Label, PacketOptions};
@@ -24,8 +24,8 @@ use crate::transport::secure::Secure;
 /// The delay after a failed accept, which usually means that the process has no file descriptors left.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Returns the kind of the store that the node reads now.
-pub(crate) type Primary = Box<dyn Fn() -> StoreKind + Send + Sync>;
+/// Returns the name of the store that the node reads now.
+pub(crate) type Primary = Box<dyn Fn() -> StoreName + Send + Sync>;
 
 /// A node's access to the network for messages.
 pub(crate) struct Sockets {

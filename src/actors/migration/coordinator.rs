@@ -185,8 +185,8 @@ impl StreamHandler<KeyChange> for Guide {
             // Another node considered this node gone and deleted its acknowledgement. The next tick rewrites it.
             self.shared.state.lock().ack_lost();
         }
-        if let Some(chain) = change.entry.as_ref().and_then(|entry| entry.value.downcast_ref::<Chain>()) {
-            self.handle_chain(chain, ctx);
+        if let Some(chain) = change.entry.as_ref().and_then(|entry| self.shared.chain_in(&entry.value)) {
+            self.handle_chain(&chain, ctx);
         }
     }
 

@@ -311,9 +311,7 @@ impl Mirror {
     fn report(&mut self, event: MigrationEvent) {
         self.log.write(&event);
         if let MigrationEvent::Flipped { from, to, took, .. } = &event {
-            let [from, to] =
-                [from, to].map(|name| self.shared.config.names().reported_as(*name).unwrap_or_else(|| name.kind()));
-            self.shared.events.publish_unlogged(NodeEvent::Flipped { from, to, took: *took });
+            self.shared.events.publish_unlogged(NodeEvent::Flipped { from: *from, to: *to, took: *took });
         }
         let step = event.name();
         let what = event.to_string();

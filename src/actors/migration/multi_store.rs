@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use actix::{Actor, Addr, Context, Handler, Recipient};
 use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Decide, Entry, KeyChange, Store, StoreError, StoreKind, Value, ValueSize, Watch,
+    BoxFuture, CasFn, CasOutcome, Decide, Entry, KeyChange, Store, StoreError, StoreKind, StoreName, Value, ValueSize,
+    Watch,
 };
 use annulus_core::migration::procedures::Host as _;
 use annulus_core::migration::procedures::operation::UserWrite;
@@ -50,7 +51,7 @@ impl MultiStore {
         self.shared.admit(Keys::One(&key)).await?;
         let operation = || WriteRequest { key: key.clone(), request: request.clone() };
         let answer = ask(self.operations.clone(), MAX_ATTEMPTS, operation).await;
-        answer.unwrap_or(Err(StoreError::Closed(StoreKind::Multi)))
+        answer.unwrap_or(Err(StoreError::Closed(StoreName::MULTI)))
     }
 
     /// Reads from the store `side`. Shortly after a flip, tries the `latest` read first: a replica that lags behind
@@ -82,7 +83,7 @@ impl MultiStore {
     ) -> Result<Option<Value>, StoreError> {
         let read = || CompleteRead { key: key.clone(), side, found: found.clone() };
         // Fail rather than return `found`, which may be older than a value that this node has already returned.
-        ask(self.reads.clone(), MAX_ATTEMPTS, read).await.map_err(|_| StoreError::Closed(StoreKind::Multi))
+        ask(self.reads.clone(), MAX_ATTEMPTS, read).await.map_err(|_| StoreError::Closed(StoreName::MULTI))
     }
 
     /// Returns a watch-only handle to the secondary store. After a flip, its watches move to the new secondary.
@@ -271,8 +272,8 @@ async fn next_of(inner: &mut Option<Watch>) -> Option<KeyChange> {
 }
 
 impl Store for MultiStore {
-    fn kind(&self) -> StoreKind {
-        StoreKind::Multi
+    fn name(&self) -> StoreName {
+        StoreName::MULTI
     }
 
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {

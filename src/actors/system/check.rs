@@ -67,9 +67,15 @@ fn open_store(kind: StoreKind, key: &str, config: &Config, report: &mut ConfigRe
     let env = Env::default();
     let codecs = Arc::<Codecs>::default();
     let mut monitors = Vec::new();
-    if let Err(error) =
-        open_non_gossip_store(kind, config, &env, &codecs, &Memory::default(), &Requests::default(), &mut monitors)
-    {
+    if let Err(error) = open_non_gossip_store(
+        kind.into(),
+        config,
+        &env,
+        &codecs,
+        &Memory::default(),
+        &Requests::default(),
+        &mut monitors,
+    ) {
         refuse(report, key, error);
     }
     for monitor in monitors {

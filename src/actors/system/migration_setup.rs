@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use actix::Addr;
 use annulus_core::cold::{ColdSort as _, CollectMap as _};
+use annulus_core::guide::placeholders::Translation;
 use annulus_core::guide::{Ack, Chain, Coordinator, CoordinatorConfig, Patience, RingGates};
 use annulus_core::kv::{Codecs, LwwRegister, RecordCodec, SharedStore, StoreKind};
 use annulus_core::migration::{KeyCheck, MultiConfig, Record, Sizer};
@@ -110,11 +111,10 @@ pub(super) fn start_guide(
         mirror.sides.iter().filter(|side| side.name() != StoreKind::Memberlist).cloned().collect();
     servers.cold_sort_by_key(|server| server.name());
     let state_file = GuideShared::state_file(config);
-    let follower = GuideShared::load_follower(state_file.as_deref(), &mirror.events);
+    let follower = GuideShared::load_follower(config, &mirror.events);
     let settings = CoordinatorConfig {
         own: config.node.id.clone(),
-        stores: config.kv.reported_pair(),
-        names: config.kv.store_names(),
+        stores: config.kv.multi.names().into(),
         version: env!("CARGO_PKG_VERSION"),
         has_file: !config.runtime_config.file.is_empty(),
         patience: Patience::default(),
@@ -133,6 +133,8 @@ pub(super) fn start_guide(
             .fold(BEACON_INTERVAL, Duration::min),
         key,
         ack_prefix,
+        to_stored: Translation::to_placeholders(&config.kv.names()),
+        from_stored: Translation::from_placeholders(&config.kv.names()),
         members: members.clone(),
         mirror: mirror.clone(),
         mirror_actor: two_stores.mirror.clone(),

@@ -105,7 +105,7 @@ impl System {
         for name in config.kv.names().into_iter().filter(|name| *name != StoreKind::Memberlist) {
             let store = RootedStore::open(&config.kv.root, &codecs, |codecs| match extras.backends.get(name) {
                 Some(backend) => open_custom_store(name, backend, &config, &env, codecs),
-                None => open_non_gossip_store(name.kind(), &config, &env, codecs, &memory, &requests, &mut monitors),
+                None => open_non_gossip_store(name, &config, &env, codecs, &memory, &requests, &mut monitors),
             })?;
             others.push((name, ReadOnlyStore::wrap_if(config.node.observer, store)));
         }
@@ -245,7 +245,7 @@ impl System {
         #[cfg(feature = "messages")]
         let message_sockets = {
             let mirror = mirror.cloned();
-            let single = store.kind();
+            let single = store.name();
             let primary = move || mirror.as_ref().map_or(single, |mirror| mirror.status.load().primary);
             Sockets::new(config.clone(), &swim, message_tls, Box::new(primary))
         };
@@ -307,10 +307,9 @@ fn check_no_unfinished_migration(config: &Config, events: &EventHub) -> Result<(
     if !config.kv.is_multi() || config.migration.enabled || config.node.data_dir.is_empty() {
         return Ok(());
     }
-    let follower = GuideShared::load_follower(GuideShared::state_file(config).as_deref(), events);
-    let names = config.kv.store_names();
+    let follower = GuideShared::load_follower(config, events);
     let [primary, _] = config.kv.multi.names();
-    let is_over = |epoch: &Epoch| epoch.is_released() || (epoch.stage == Stage::Clean && primary == names.of(epoch.to));
+    let is_over = |epoch: &Epoch| epoch.is_released() || (epoch.stage == Stage::Clean && primary == epoch.to);
     match follower.persisted().filter(|memory| !is_over(&memory.epoch)) {
         None => Ok(()),
         Some(memory) => Err(StartError::config(
@@ -319,8 +318,7 @@ fn check_no_unfinished_migration(config: &Config, events: &EventHub) -> Result<(
                 "is off, but this node is part of a guided migration that is at {}. The node would read {primary} \
                  while other nodes may read the other store. Keep migration.enabled on until the migration is aborted \
                  or complete; after completion, configure {} as the primary or the only store",
-                memory.epoch.stage,
-                names.of(memory.epoch.to)
+                memory.epoch.stage, memory.epoch.to
             ),
         )),
     }
@@ -376,7 +374,7 @@ fn start_config_watcher(
         events: events.clone(),
         followers,
         static_primary: config.kv.is_multi().then(|| config.kv.multi.names()[0]),
-        names: config.kv.store_names(),
+        custom: config.kv.custom_stores(),
         cache: (!config.node.data_dir.is_empty()).then(|| PathBuf::from(&config.node.data_dir)),
         unsaved: AtomicBool::new(false),
         content_hash: Mutex::default(),

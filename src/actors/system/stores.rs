@@ -8,7 +8,7 @@ use annulus_core::ring::health::late_heartbeats::max_heartbeat_age;
 
 use super::error::StartError;
 use crate::actors::transport::tls::certificates::Monitor;
-use crate::config::{Config, RingConfig, StoreKind, StoreName};
+use crate::config::{Config, RingConfig, StoreName};
 use crate::env::Env;
 use crate::stores::backend::{self, SharedBackend, StoreOptions};
 use crate::stores::memory::Memory;
@@ -16,7 +16,7 @@ use crate::stores::timed::Requests;
 
 /// Creates a built-in store other than gossip. If it uses TLS, adds the monitor of its certificates to `monitors`.
 pub(super) fn open_non_gossip_store(
-    kind: StoreKind,
+    name: StoreName,
     config: &Config,
     env: &Env,
     codecs: &Arc<Codecs>,
@@ -25,13 +25,11 @@ pub(super) fn open_non_gossip_store(
     monitors: &mut Vec<Monitor>,
 ) -> Result<SharedStore, StartError> {
     let keep_tombstones = config.kv.is_multi() && config.kv.multi.keep_tombstones;
-    match kind {
-        StoreKind::InMemory => Ok(memory.store_in(env.clone(), codecs.clone())),
-        StoreKind::Consul => consul_store(config, env, codecs, keep_tombstones, requests, monitors),
-        StoreKind::Etcd => etcd_store(config, env, codecs, keep_tombstones, monitors),
-        StoreKind::Memberlist | StoreKind::Multi => {
-            Err(StartError::config("kv.store", format!("{kind} cannot be used as a standalone store here")))
-        }
+    match name {
+        StoreName::IN_MEMORY => Ok(memory.store_in(env.clone(), codecs.clone())),
+        StoreName::CONSUL => consul_store(config, env, codecs, keep_tombstones, requests, monitors),
+        StoreName::ETCD => etcd_store(config, env, codecs, keep_tombstones, monitors),
+        _ => Err(StartError::config("kv.store", format!("{name} cannot be used as a standalone store here"))),
     }
 }
 

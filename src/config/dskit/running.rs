@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use annulus_core::inspect::{GossipSettings, Process, ProcessRing, Program, Replication, RingSpec, RuntimeFile};
-use annulus_core::kv::StoreKind;
+use annulus_core::kv::{StoreKind, StoreName};
 
 use super::input::{flatten, is_other_than_runtime_file};
 use super::programs::{CORTEX, Dialect, ONE_TOKEN};
@@ -213,7 +213,7 @@ pub fn merge_runtime_files(files: &[(&Path, &[u8])]) -> Result<RuntimeFile, Stri
         }
     }
     let config = RuntimeConfig::parse_merged(files).map_err(|error| error.to_string())?.multi_kv_config;
-    Ok(RuntimeFile { primary: config.primary, mirror_enabled: config.mirror_enabled })
+    Ok(RuntimeFile { primary: config.primary.and_then(StoreName::built_in), mirror_enabled: config.mirror_enabled })
 }
 
 /// Returns `server.http_path_prefix`, unless it has characters that could change the meaning of a URL.

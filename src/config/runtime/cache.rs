@@ -7,13 +7,16 @@
 //!
 //! When `multi_kv_config` is removed from the runtime file, a comment in the cache records the last primary that it
 //! named. A running node keeps using that primary, but a starting node does not (see [`last_named_primary`]).
+//!
+//! Each function takes the node's `custom` stores. The cache may name those and the built-in stores.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use annulus_core::kv::{StoreKind, StoreName, StoreNames};
+use annulus_core::kv::StoreName;
 use sha2::{Digest, Sha256};
 
+use super::document::{Document, candidates, decode};
 use super::loader::hex;
 use super::{RuntimeConfig, RuntimeError};
 use crate::config::state_file;
@@ -77,17 +80,12 @@ pub enum CacheError {
 /// # Errors
 ///
 /// Returns [`CacheError::Io`] if writing fails, or [`CacheError::Stays`] if the stale file also remains in place.
-pub fn save_last_good(dir: &Path, config: &RuntimeConfig) -> Result<(), CacheError> {
-    save_last_good_with(dir, config, StoreNames::default())
-}
-
-/// Like [`save_last_good`], for a node that may have custom stores. The file holds their names.
-pub(crate) fn save_last_good_with(dir: &Path, config: &RuntimeConfig, names: StoreNames) -> Result<(), CacheError> {
+pub fn save_last_good(dir: &Path, config: &RuntimeConfig, custom: &[StoreName]) -> Result<(), CacheError> {
     let file = dir.join(CACHE_FILE);
-    let mut body = config.to_yaml_with(names);
+    let mut body = config.to_yaml();
     if config.multi_kv_config.primary.is_none()
         // Ignore an earlier file that is unreadable or damaged.
-        && let Ok(Some(primary)) = last_named_primary_with(dir, names)
+        && let Ok(Some(primary)) = last_named_primary(dir, custom)
     {
         body.push_str(&format!("{LAST_PRIMARY_PREFIX}{primary}\n"));
     }
@@ -107,14 +105,9 @@ pub(crate) fn save_last_good_with(dir: &Path, config: &RuntimeConfig, names: Sto
 /// # Errors
 ///
 /// Returns a [`CacheError`] if the cache is unreadable, damaged or stale.
-pub fn load_last_good(dir: &Path) -> Result<Option<RuntimeConfig>, CacheError> {
-    load_last_good_with(dir, StoreNames::default())
-}
-
-/// Like [`load_last_good`], for a node that may have custom stores.
-pub(crate) fn load_last_good_with(dir: &Path, names: StoreNames) -> Result<Option<RuntimeConfig>, CacheError> {
+pub fn load_last_good(dir: &Path, custom: &[StoreName]) -> Result<Option<RuntimeConfig>, CacheError> {
     let file = dir.join(CACHE_FILE);
-    Ok(load(&file)?.map(|body| RuntimeConfig::parse_with(&body, &file, names)).transpose()?)
+    Ok(load(&file)?.map(|body| parse(&body, &file, custom)).transpose()?)
 }
 
 /// Returns the primary store named by the cached configuration, or else by the last configuration that named one.
@@ -123,20 +116,19 @@ pub(crate) fn load_last_good_with(dir: &Path, names: StoreNames) -> Result<Optio
 /// # Errors
 ///
 /// Returns a [`CacheError`] if the cache is unreadable, damaged or stale.
-pub fn last_named_primary(dir: &Path) -> Result<Option<StoreKind>, CacheError> {
-    Ok(last_named_primary_with(dir, StoreNames::default())?.and_then(StoreName::built_in))
-}
-
-/// Like [`last_named_primary`], for a node that may have custom stores.
-pub(crate) fn last_named_primary_with(dir: &Path, names: StoreNames) -> Result<Option<StoreName>, CacheError> {
+pub fn last_named_primary(dir: &Path, custom: &[StoreName]) -> Result<Option<StoreName>, CacheError> {
     let file = dir.join(CACHE_FILE);
     let Some(body) = load(&file)? else { return Ok(None) };
-    if let Some(primary) = RuntimeConfig::parse_with(&body, &file, names)?.multi_kv_config.primary {
-        return Ok(Some(names.of(primary)));
+    if let Some(primary) = parse(&body, &file, custom)?.multi_kv_config.primary {
+        return Ok(Some(primary));
     }
     let text = String::from_utf8_lossy(&body);
     let last = text.lines().find_map(|line| line.strip_prefix(LAST_PRIMARY_PREFIX)?.parse().ok());
-    Ok(last.filter(|name| names.reported_as(*name).is_some()))
+    Ok(last.filter(|name| candidates(custom).any(|store| store == *name)))
+}
+
+fn parse(body: &[u8], file: &Path, custom: &[StoreName]) -> Result<RuntimeConfig, RuntimeError> {
+    Ok(Document::parse(&decode(body, file)?, file, custom)?.into_config())
 }
 
 /// Reads the file, verifies its checksum and returns the content before the checksum line.

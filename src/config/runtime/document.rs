@@ -4,16 +4,14 @@ use std::borrow::Cow;
 use std::fmt;
 use std::path::Path;
 
-use annulus_core::kv::{StoreName, StoreNames};
+use annulus_core::kv::StoreName;
 use annulus_core::text::{TextError, read_bytes};
 use flate2::read::MultiGzDecoder;
 use serde::de::{Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
-use strum::VariantNames as _;
 
 use super::extract::{self, Extracted, Scalar, YamlNode};
 use super::{MAX_RUNTIME_FILE_BYTES, MultiKvConfig, RuntimeConfig, RuntimeError};
 use crate::config::FileError;
-use crate::config::StoreKind;
 use crate::config::text;
 use crate::config::text::yaml::{MERGE, boolean_word};
 
@@ -26,27 +24,27 @@ pub(super) const SECTION: &str = "multi_kv_config";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Document {
     mirror_enabled: Option<Option<bool>>,
-    primary: Option<Option<StoreKind>>,
+    primary: Option<Option<StoreName>>,
 }
 
 impl Document {
-    pub(super) fn parse(text: &str, file: &Path, names: StoreNames) -> Result<Self, RuntimeError> {
+    pub(super) fn parse(text: &str, file: &Path, custom: &[StoreName]) -> Result<Self, RuntimeError> {
         let found = find(text).map_err(|reason| RuntimeError::Syntax { file: file.to_owned(), reason })?;
         let section = match found.section.as_ref().map(|node| found.follow(node)) {
             None => return Ok(Self::default()),
             Some(YamlNode::Scalar(scalar)) if scalar.is_null() => return Ok(Self::default()),
-            Some(list @ YamlNode::List(_)) => return Self::from_map(&found, list, file, names),
+            Some(list @ YamlNode::List(_)) => return Self::from_map(&found, list, file, custom),
             Some(section) => section,
         };
         let mut document = Self::default();
         for source in found.sources(std::slice::from_ref(section)).into_iter().rev() {
-            document.merge(Self::from_map(&found, source, file, names)?);
+            document.merge(Self::from_map(&found, source, file, custom)?);
         }
         Ok(document)
     }
 
     /// Reads the keys of the section, or of a map that is merged into it.
-    fn from_map(found: &Extracted, node: &YamlNode, file: &Path, names: StoreNames) -> Result<Self, RuntimeError> {
+    fn from_map(found: &Extracted, node: &YamlNode, file: &Path, custom: &[StoreName]) -> Result<Self, RuntimeError> {
         let syntax = |reason| RuntimeError::Syntax { file: file.to_owned(), reason };
         let wrong = |key: &str, expected: &'static str, got: &YamlNode| RuntimeError::WrongType {
             file: file.to_owned(),
@@ -78,7 +76,7 @@ impl Document {
                 "primary" if nothing => document.primary = Some(None),
                 "primary" => match scalar.filter(|scalar| scalar.boolean().is_none() && !scalar.is_number()) {
                     Some(Scalar { text, .. }) if text.is_empty() => document.primary = Some(None),
-                    Some(Scalar { text, .. }) => document.primary = Some(Some(store(text, file, names)?)),
+                    Some(Scalar { text, .. }) => document.primary = Some(Some(store(text, file, custom)?)),
                     None => return Err(wrong(&dotted, "the name of a store", value)),
                 },
                 _ => return Err(unknown(dotted)),
@@ -117,20 +115,24 @@ pub(super) fn decode<'a>(bytes: &'a [u8], file: &Path) -> Result<Cow<'a, str>, R
 }
 
 /// Parses the name of a store that can be the primary.
-fn store(name: &str, file: &Path, names: StoreNames) -> Result<StoreKind, RuntimeError> {
-    let store = name.parse::<StoreName>().ok().filter(|store| *store != StoreKind::Multi);
-    store.and_then(|store| names.reported_as(store)).ok_or_else(|| RuntimeError::UnknownStore {
+fn store(name: &str, file: &Path, custom: &[StoreName]) -> Result<StoreName, RuntimeError> {
+    candidates(custom).find(|store| store.as_str() == name).ok_or_else(|| RuntimeError::UnknownStore {
         file: file.to_owned(),
         name: name.to_owned(),
-        known: primaries(names),
+        known: primaries(custom),
     })
 }
 
-/// Returns the comma-separated names of the stores that can be the primary.
-pub(in crate::config) fn primaries(names: StoreNames) -> String {
-    let all = StoreKind::VARIANTS.iter().filter_map(|name| name.parse::<StoreName>().ok()).chain(names.custom());
-    let usable = all.filter(|name| *name != StoreKind::Multi && names.reported_as(*name).is_some());
-    usable.map(String::from).collect::<Vec<_>>().join(", ")
+/// Returns the stores that can be the primary on a node with the `custom` stores.
+pub(super) fn candidates(custom: &[StoreName]) -> impl Iterator<Item = StoreName> {
+    [StoreName::MEMBERLIST, StoreName::CONSUL, StoreName::ETCD, StoreName::IN_MEMORY]
+        .into_iter()
+        .chain(custom.iter().copied())
+}
+
+/// Returns the comma-separated names of the [`candidates`].
+pub(in crate::config) fn primaries(custom: &[StoreName]) -> String {
+    candidates(custom).map(String::from).collect::<Vec<_>>().join(", ")
 }
 
 /// Finds the section in a YAML file. As in dskit, text that begins with a brace is tried as JSON first, because JSON

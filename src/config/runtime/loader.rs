@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use annulus_core::kv::{StoreName, StoreNames};
+use annulus_core::kv::StoreName;
 use sha2::{Digest, Sha256};
 
 use super::document::{self, Document};
 use super::misnamed;
 use super::{MAX_RUNTIME_FILE_BYTES, RuntimeConfig, RuntimeError};
+use crate::config::KvConfig;
 use crate::config::text;
-use crate::config::{KvConfig, StoreKind};
 
 /// The result of [`RuntimeLoader::poll`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +32,8 @@ pub struct RuntimeLoader {
     files: Vec<PathBuf>,
     /// The stores that `primary` may name. Empty allows any.
     stores: Vec<StoreName>,
-    names: StoreNames,
+    /// The node's custom stores.
+    custom: Vec<StoreName>,
     /// The digest of each file at the last successful load, and the resulting configuration.
     good: Option<(Vec<[u8; 32]>, RuntimeConfig)>,
     error: Option<RuntimeError>,
@@ -45,15 +46,7 @@ impl RuntimeLoader {
     /// healthy and never returns a configuration.
     #[must_use]
     pub fn new(files: Vec<PathBuf>) -> Self {
-        Self { files, stores: Vec::new(), names: StoreNames::default(), good: None, error: None, misnamed: Vec::new() }
-    }
-
-    /// Restricts `primary` to the given stores, usually [`KvConfig::stores`](crate::config::KvConfig::stores). An empty
-    /// list, the default, accepts any store.
-    #[must_use]
-    pub fn with_stores(mut self, stores: Vec<StoreKind>) -> Self {
-        self.stores = stores.into_iter().map(StoreName::from).collect();
-        self
+        Self { files, stores: Vec::new(), custom: Vec::new(), good: None, error: None, misnamed: Vec::new() }
     }
 
     /// Configures the loader for a node with this `kv` section. `primary` may then name the node's custom stores. If
@@ -61,7 +54,13 @@ impl RuntimeLoader {
     #[must_use]
     pub fn for_node(mut self, kv: &KvConfig) -> Self {
         self.stores = if kv.is_multi() { kv.names() } else { Vec::new() };
-        self.names = kv.store_names();
+        self.custom = kv.custom_stores();
+        self
+    }
+
+    /// Lets `primary` name built-in stores that the node does not have.
+    pub(in crate::config) fn with_any_store(mut self) -> Self {
+        self.stores.clear();
         self
     }
 
@@ -103,11 +102,11 @@ impl RuntimeLoader {
         let mut misnamed = Vec::new();
         for (file, bytes) in self.files.iter().zip(sources) {
             let text = document::decode(bytes, file)?;
-            merged.merge(Document::parse(&text, file, self.names)?);
+            merged.merge(Document::parse(&text, file, &self.custom)?);
             misnamed.extend(misnamed::places(&text).iter().map(|place| format!("`{place}` in {}", file.display())));
         }
         let config = merged.into_config();
-        if let Some(store) = config.multi_kv_config.primary.map(|kind| self.names.of(kind))
+        if let Some(store) = config.multi_kv_config.primary
             && !self.stores.is_empty()
             && !self.stores.contains(&store)
         {

@@ -173,7 +173,9 @@ fn unreadable_file_is_a_permission_error() {
 #[test]
 fn a_store_that_this_node_does_not_have_is_refused() {
     let mut files = Files::new(&["multi_kv_config: {primary: memberlist}"]);
-    files.loader = files.loader.clone().with_stores(vec![StoreKind::Consul, StoreKind::Memberlist]);
+    let mut kv = crate::config::KvConfig::default();
+    kv.set_multi(StoreName::CONSUL, StoreName::MEMBERLIST);
+    files.loader = files.loader.clone().for_node(&kv);
     assert_eq!(files.loader.poll(), Poll::Changed(config(None, Some("memberlist"))));
     files.write(0, "multi_kv_config: {primary: inmemory, mirror_enabled: true}");
     let error = files.error().to_string();

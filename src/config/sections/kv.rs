@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use annulus_core::kv::{StoreKind, StoreName, StoreNames};
+use annulus_core::cold::ColdSort as _;
+use annulus_core::kv::{StoreKind, StoreName};
 use serde::{Deserialize, Serialize};
 
 use crate::config::masking;
@@ -91,12 +92,6 @@ impl KvConfig {
         self.selections().into_iter().map(|(_, name)| name).collect()
     }
 
-    /// Like [`KvConfig::names`], but with the placeholder [`StoreKind::Multi`] for a custom store.
-    #[must_use]
-    pub fn stores(&self) -> Vec<StoreKind> {
-        self.names().into_iter().map(StoreName::kind).collect()
-    }
-
     /// Returns each store in use with the configuration key that selects it.
     pub(crate) fn selections(&self) -> Vec<(&'static str, StoreName)> {
         if self.is_multi() {
@@ -118,17 +113,11 @@ impl KvConfig {
         self.connections().iter().any(|(_, name)| *name == StoreKind::Consul)
     }
 
-    /// Returns the table that maps the placeholder `StoreKind` values in this node's status to the names of custom
-    /// stores.
-    pub(crate) fn store_names(&self) -> StoreNames {
-        StoreNames::new(&self.names())
-    }
-
-    /// Returns the `StoreKind` values that represent the configured primary and secondary in status reports. A custom
-    /// store is represented by a placeholder kind.
-    pub(crate) fn reported_pair(&self) -> (StoreKind, StoreKind) {
-        let names = self.store_names();
-        self.multi.names().map(|name| names.reported_as(name).unwrap_or_else(|| name.kind())).into()
+    /// Returns the names of the custom stores among [`KvConfig::names`], in alphabetical order.
+    pub(crate) fn custom_stores(&self) -> Vec<StoreName> {
+        let mut custom: Vec<_> = self.names().into_iter().filter(|name| name.is_custom()).collect();
+        custom.cold_sort_by_key(|name| *name);
+        custom
     }
 
     /// Returns a name for the pair of stores, such as `memberlist.redis`, if one of them is custom. Returns `None` if
@@ -136,7 +125,7 @@ impl KvConfig {
     ///
     /// A guided migration stores its decisions and acknowledgements under this name, because the records themselves
     /// refer to a custom store only by a placeholder. Only nodes with the same two stores therefore read and
-    /// acknowledge the decisions. Any other node, including one of an earlier release, never acknowledges them and so
+    /// acknowledge the decisions. Any other node never acknowledges them and so
     /// blocks the migration.
     pub(crate) fn migration_scope(&self) -> Option<String> {
         self.multi.names().into_iter().any(StoreName::is_custom).then(|| self.multi.pair_name())
@@ -145,7 +134,7 @@ impl KvConfig {
     /// Returns `true` if one of the stores is gossip.
     #[must_use]
     pub fn uses_gossip(&self) -> bool {
-        self.stores().contains(&StoreKind::Memberlist)
+        self.names().contains(&StoreName::MEMBERLIST)
     }
 }
 
@@ -302,7 +291,7 @@ impl TwoStores {
 
 /// Splits a store name into the `StoreKind` for the public field and, for a custom store, the name to keep beside it.
 fn split(name: StoreName) -> (StoreKind, Option<StoreName>) {
-    (name.kind(), name.is_custom().then_some(name))
+    (name.built_in().unwrap_or(StoreKind::Multi), name.is_custom().then_some(name))
 }
 
 /// Reverses [`split`]. The custom name is ignored if the public field has since been given another kind.

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::config::error::ConfigProblem;
 use crate::config::store_address::StoreAddress;
-use crate::config::{Config, StoreKind};
+use crate::config::{Config, StoreKind, StoreName};
 
 /// Returns the reason why this address can never be dialled, if there is one.
 pub(crate) fn undialable(ip: IpAddr) -> Option<&'static str> {
@@ -97,14 +97,14 @@ pub(crate) fn problems(config: &Config) -> Vec<ConfigProblem> {
             refuse(key, reason);
         }
     }
-    let stores = config.kv.stores();
-    if stores.contains(&StoreKind::Consul)
+    let stores = config.kv.names();
+    if stores.contains(&StoreName::CONSUL)
         && let Ok(address) = StoreAddress::consul(&config.kv.consul.host)
         && let Some(reason) = undialable_host(&address.host_port)
     {
         refuse("kv.consul.host".to_owned(), reason);
     }
-    if stores.contains(&StoreKind::Etcd) {
+    if stores.contains(&StoreName::ETCD) {
         for (index, endpoint) in config.kv.etcd.endpoints.iter().enumerate() {
             if let Some(reason) = StoreAddress::etcd(endpoint).ok().and_then(|it| undialable_host(&it.host_port)) {
                 refuse(format!("kv.etcd.endpoints[{index}]"), reason);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Problems;
 use crate::config::store_address::StoreAddress;
-use crate::config::{Config, ConsulConfig, EtcdConfig, StoreKind, store_names};
+use crate::config::{Config, ConsulConfig, EtcdConfig, StoreKind, StoreName, store_names};
 
 pub(super) fn problems(config: &Config, found: &mut Problems) {
     let kv = &config.kv;
@@ -137,10 +137,10 @@ fn etcd(key: &str, etcd: &EtcdConfig, found: &mut Problems) {
 
 /// Returns the minimum time needed to detect a hung server, or zero if no store is remote.
 pub(super) fn failure_detection_time(config: &Config) -> Duration {
-    let stores = config.kv.stores();
+    let stores = config.kv.names();
     let least = Duration::from_secs(3);
     let pause = config.kv.consul.pause().saturating_add(Duration::from_secs(2));
-    match (stores.contains(&StoreKind::Consul), config.kv.names().iter().any(|store| store.is_remote())) {
+    match (stores.contains(&StoreName::CONSUL), stores.iter().any(|store| store.is_remote())) {
         (true, _) => pause.max(least),
         (false, true) => least,
         (false, false) => Duration::ZERO,

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::cold::ColdSort as _;
-use annulus_core::kv::StoreNames;
 use annulus_core::migration::retirement::Retirement;
 use annulus_core::ring::fleet::NodeState;
 use futures_util::{StreamExt, stream};
@@ -19,8 +18,9 @@ use super::members::{membership, observers};
 use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::response::{Response, add_store_names, json, json_with_names};
+use crate::http::response::{Response, json};
 use crate::http::state::{FleetCache, FleetQuery};
+use crate::http::store_fields::{self, json_with_stores};
 use crate::http::types::{Durability, Fleet, FleetNode, Health, MemberState, RingSummary, Summary, Verdict};
 use crate::node::{Node, RingHandle, RingVerdict};
 use crate::task;
@@ -51,9 +51,6 @@ const PATH: &str = "/api/v1/summary";
 struct SummaryResponse {
     #[serde(flatten)]
     summary: Summary,
-    /// Written by [`json_with_names`].
-    #[serde(default, skip_serializing)]
-    store_names: StoreNames,
     durability: Option<Durability>,
     /// Whether the texts that can name keys are hidden (`http.protect_values`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -78,25 +75,25 @@ pub(crate) async fn summary(call: Call) -> Result<Response, ApiError> {
     let disclosure = call.disclosure();
     let response = SummaryResponse {
         summary: disclosed(summary_of(node), disclosure),
-        store_names: node.store_names(),
         durability: node.durability(),
         values_hidden: disclosure.hides_values(),
         verdict: node.verdict_with(disclosure),
     };
-    Ok(json_with_names(&response, response.store_names))
+    Ok(json_with_stores(&call, &response))
 }
 
 /// Returns the summaries of all nodes.
 pub(crate) async fn fleet(call: Call) -> Result<Response, ApiError> {
     let query = call.shared.fleet.query(call.node()).await;
     let fleet = call.shared.fleet.evaluate(call.node(), &query, call.disclosure());
-    let names: Vec<_> = fleet.nodes.iter().map(|one| call.shared.fleet.names_of(call.node(), &one.name)).collect();
-    if names.iter().all(StoreNames::is_empty) {
+    let stores_of = |one: &FleetNode| one.summary.as_ref().map(Summary::stores).unwrap_or_default();
+    let stores: Vec<_> = fleet.nodes.iter().map(stores_of).collect();
+    if !store_fields::has_custom(&stores.concat()) {
         return Ok(json(&fleet));
     }
     let mut response = serde_json::json!(fleet);
-    for (index, names) in names.into_iter().enumerate() {
-        add_store_names(&mut response["nodes"][index]["summary"], names);
+    for (index, stores) in stores.iter().enumerate() {
+        store_fields::complete(&call, &mut response["nodes"][index]["summary"], stores);
     }
     Ok(json(&response))
 }
@@ -138,26 +135,23 @@ impl FleetCache {
 
         let mut nodes = Vec::new();
         let mut verdicts = Vec::new();
-        let mut store_names = BTreeMap::new();
         let mut durability = BTreeMap::new();
         durability.extend(node.durability().map(|own| (node.id().to_owned(), own)));
         for (mut peer, response) in responses {
             if let Some(response) = response {
-                store_names.insert(peer.name.clone(), response.store_names);
                 durability.extend(response.durability.map(|theirs| (response.summary.node.clone(), theirs)));
                 verdicts.push((peer.name.clone(), response.verdict));
                 peer.summary = Some(response.summary);
             }
             nodes.push(peer);
         }
-        self.store_names.store(Arc::new(store_names));
         self.peer_rings.store(Arc::new(unhealthy_rings(verdicts.iter().map(|(_, verdict)| verdict))));
         let worst = verdicts.into_iter().max_by_key(|(name, verdict)| (rank(verdict), Reverse(name.clone())));
         self.worst_peer.store(worst.map(Arc::new));
         let own = summary_of(node);
         nodes.push(FleetNode { name: own.node.clone(), api: None, summary: Some(own), error: None });
         nodes.cold_sort_by(|a, b| a.name.cmp(&b.name));
-        let wrong = describe_problems(&nodes, |name| self.names_of(node, name));
+        let wrong = describe_problems(&nodes);
         let fleet = Arc::new(FleetQuery { nodes, wrong, unseen, durability });
         self.cached.store(Some(Arc::new((node.env().instant(), fleet.clone()))));
         fleet
@@ -231,16 +225,6 @@ impl FleetCache {
         verdict
     }
 
-    /// Returns the store name table of the node `name`. It maps the placeholder `StoreKind` values in that node's
-    /// summary to the names of custom stores.
-    pub(crate) fn names_of(&self, own: &Node, name: &str) -> StoreNames {
-        if name == own.id() {
-            own.store_names()
-        } else {
-            self.store_names.load().get(name).copied().unwrap_or_default()
-        }
-    }
-
     fn fresh(&self, node: &Node) -> Option<Arc<FleetQuery>> {
         self.younger_than(CACHE_TTL, node)
     }
@@ -301,7 +285,7 @@ fn summary_of(node: &Node) -> Summary {
         node: node.id().to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         state: state(node).to_owned(),
-        store: node.migration().map_or_else(|| node.store().kind(), |status| status.primary),
+        store: node.migration().map_or_else(|| node.store().name(), |status| status.primary),
         rings: node.rings().iter().map(ring).collect(),
         problems: node.problems(),
         preflight: node.preflight(),
@@ -315,7 +299,7 @@ fn disclosed(summary: Summary, disclosure: Disclosure) -> Summary {
 }
 
 /// Describes the nodes that did not respond, and any disagreement about rings or stores.
-fn describe_problems(nodes: &[FleetNode], names_of: impl Fn(&str) -> StoreNames) -> Vec<String> {
+fn describe_problems(nodes: &[FleetNode]) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     found.extend(nodes.iter().filter_map(|node| Some(format!("{} {}", node.name, node.error.as_ref()?))));
     let said: Vec<&Summary> = nodes.iter().filter_map(|node| node.summary.as_ref()).collect();
@@ -329,10 +313,8 @@ fn describe_problems(nodes: &[FleetNode], names_of: impl Fn(&str) -> StoreNames)
         let groups: Vec<String> = views.values().map(|names| names.join(", ")).collect();
         found.push(format!("the ring {ring} is not the same everywhere: {}", groups.join(" / ")));
     }
-    let stores: BTreeSet<String> = nodes
-        .iter()
-        .filter_map(|node| Some(names_of(&node.name).of(node.summary.as_ref()?.store).to_string()))
-        .collect();
+    let stores: BTreeSet<String> =
+        nodes.iter().filter_map(|node| Some(node.summary.as_ref()?.store.to_string())).collect();
     if stores.len() > 1 {
         found.push(format!("the nodes read different stores: {}", stores.into_iter().collect::<Vec<_>>().join(", ")));
     }
@@ -351,7 +333,7 @@ mod tests {
             node: name.to_owned(),
             version: String::new(),
             state: "ready".to_owned(),
-            store,
+            store: store.into(),
             rings: vec![ring],
             problems: Vec::new(),
             preflight: None,
@@ -362,15 +344,10 @@ mod tests {
     #[test]
     fn fleet_differences_are_reported_with_the_nodes_on_each_side() {
         use StoreKind::{Consul, Memberlist};
-        assert!(
-            describe_problems(&[node("a", "1", Memberlist), node("b", "1", Memberlist)], |_| StoreNames::default())
-                .is_empty()
-        );
+        assert!(describe_problems(&[node("a", "1", Memberlist), node("b", "1", Memberlist)]).is_empty());
         let silent = FleetNode { summary: None, error: Some("does not answer".to_owned()), ..node("d", "", Consul) };
-        let found = describe_problems(
-            &[node("a", "1", Consul), node("b", "2", Consul), node("c", "1", Memberlist), silent],
-            |_| StoreNames::default(),
-        );
+        let found =
+            describe_problems(&[node("a", "1", Consul), node("b", "2", Consul), node("c", "1", Memberlist), silent]);
         let expected = [
             "d does not answer",
             "the ring r is not the same everywhere: a, c / b",

@@ -8,8 +8,9 @@ use annulus_core::sharding::BOARD_CODEC;
 use crate::config::StoreName;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::response::{Response, json, json_with_names};
-use crate::http::types::{GuideOrder, Migration, ParityReport, Progress, RestoreBegun, Solo, StoreKind};
+use crate::http::response::{Response, json};
+use crate::http::store_fields::json_with_stores;
+use crate::http::types::{GuideOrder, Migration, ParityReport, Progress, RestoreBegun, Solo};
 use crate::node::resolve::{Keep, ResolveError};
 use crate::node::{CompareError, GuideError, Node};
 
@@ -19,10 +20,10 @@ const MAX_LISTED: usize = 20;
 pub(crate) async fn status(call: Call) -> Result<Response, ApiError> {
     let node = call.node();
     let (store, progress) = match node.migration() {
-        Some(status) => (StoreKind::Multi, Progress::Multi(Box::new((*status).clone()))),
+        Some(status) => (StoreName::MULTI, Progress::Multi(Box::new((*status).clone()))),
         None => {
             // A node with a single store reports that store as its primary.
-            let primary = node.store().kind();
+            let primary = node.store().name();
             (primary, Progress::Solo { phase: Solo::Solo, primary, mirror_enabled: false })
         }
     };
@@ -30,7 +31,7 @@ pub(crate) async fn status(call: Call) -> Result<Response, ApiError> {
     let stage = node.stage();
     let guided = node.guided_move();
     let migration = Migration { store, stage, guided, progress, shadow_lookups: node.shadow_lookups(), runtime_config };
-    Ok(json_with_names(&migration, node.store_names()))
+    Ok(json_with_stores(&call, &migration))
 }
 
 pub(crate) async fn history(call: Call) -> Result<Response, ApiError> {
@@ -78,7 +79,7 @@ pub(crate) async fn parity(call: Call) -> Result<Response, ApiError> {
         }
         Err(error) => report["not_compared_error"] = error.to_string().into(),
     }
-    Ok(json_with_names(&report, call.node().store_names()))
+    Ok(json_with_stores(&call, &report))
 }
 
 /// Returns the differing keys that hold a ring, a partition ring or a shard table, which [`resolve`] refuses.
@@ -159,17 +160,18 @@ pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {
 
 pub(crate) async fn preflight(call: Call) -> Result<Response, ApiError> {
     let preflight = call.node().preflight().ok_or_else(single_store_error)?;
-    Ok(json_with_names(&call.disclosure().preflight(preflight), call.node().store_names()))
+    Ok(json_with_stores(&call, &call.disclosure().preflight(preflight)))
 }
 
 pub(crate) async fn guide(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
-    guide_response(call.node()).await
+    guide_response(&call).await
 }
 
-async fn guide_response(node: &Node) -> Result<Response, ApiError> {
+async fn guide_response(call: &Call) -> Result<Response, ApiError> {
+    let node = call.node();
     let status = node.guide_status().await.ok_or_else(|| guide_disabled_error(node))?;
-    Ok(json_with_names(&status, node.store_names()))
+    Ok(json_with_stores(call, &status))
 }
 
 pub(crate) async fn lead(call: Call) -> Result<Response, ApiError> {
@@ -185,7 +187,7 @@ pub(crate) async fn lead(call: Call) -> Result<Response, ApiError> {
         ApiError::bad_request(format!("the body must be JSON such as {{\"goal\": \"dual\"}}: {error}"))
     })?;
     guided(call.node(), order).await?;
-    guide_response(call.node()).await
+    guide_response(&call).await
 }
 
 /// Makes this node coordinate the fleet's migration towards the requested stage.
@@ -200,10 +202,7 @@ pub(crate) async fn guided(node: &Node, order: GuideOrder) -> Result<(), ApiErro
 
 pub(crate) async fn log(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
-    Ok(json_with_names(
-        &call.node().guide_log().ok_or_else(|| guide_disabled_error(call.node()))?,
-        call.node().store_names(),
-    ))
+    Ok(json_with_stores(&call, &call.node().guide_log().ok_or_else(|| guide_disabled_error(call.node()))?))
 }
 
 /// Returns the error for a node without guided migration. It may have only one store, for example after migrating.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus_core::kv::StoreKind;
+use annulus_core::kv::StoreName;
 use annulus_core::ring::{Operation, UnknownOperation, key_hash, parse_hash};
 
 use crate::config::parse_duration;
@@ -115,7 +115,7 @@ pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {
 pub(crate) fn tombstone_warning(node: &Node) -> Option<String> {
     let status = node.migration().filter(|_| node.config().kv.multi.keep_tombstones)?;
     let mut written = std::iter::once(status.primary).chain(status.mirror_enabled.then_some(status.secondary));
-    let store = written.find(|store| matches!(store, StoreKind::Consul | StoreKind::Etcd))?;
+    let store = written.find(|store| matches!(*store, StoreName::CONSUL | StoreName::ETCD))?;
     Some(format!(
         "a forgotten instance stays in {store} as a LEFT entry for memberlist.left_ingesters_timeout. Cortex, Mimir, \
          Loki and Tempo count that entry as an unhealthy instance if they read {store}, and may stay unready after a \

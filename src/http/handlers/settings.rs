@@ -11,7 +11,7 @@ pub(crate) async fn config(call: Call) -> Result<Response, ApiError> {
 
 pub(crate) async fn runtime_config(call: Call) -> Result<Response, ApiError> {
     match call.node().runtime_config() {
-        Some(view) => Ok(crate::http::response::json_with_names(&*view, call.node().store_names())),
+        Some(view) => Ok(crate::http::store_fields::json_with_stores(&call, &*view)),
         None => Err(ApiError::not_found("no runtime file is configured; set runtime_config.file")),
     }
 }

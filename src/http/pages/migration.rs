@@ -5,7 +5,7 @@ pub(crate) mod guide;
 pub(super) mod history;
 
 use annulus_core::guide::Stage;
-use annulus_core::kv::StoreNames;
+use annulus_core::kv::StoreName;
 use annulus_core::migration::Phase;
 use annulus_core::migration::gate_table::{PARITY, RESPONSE, blocks_flip, rollback_blockers};
 use annulus_core::migration::retirement::Retirement;
@@ -22,7 +22,7 @@ use crate::http::handlers::members::observers;
 use crate::http::handlers::migration;
 use crate::http::response::Response;
 use crate::http::state::FleetQuery;
-use crate::http::types::{FleetNode, GuidedMove, MigrationStatus, Preflight, Rollback, StoreKind};
+use crate::http::types::{FleetNode, GuidedMove, MigrationStatus, Preflight, Rollback};
 use crate::node::Node;
 
 /// Returns the caption shown under a stage's name.
@@ -41,7 +41,6 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
     if !call.wants_page() {
         return migration::status(call).await;
     }
-    let stores = call.node().store_names();
     let body = match call.node().migration() {
         None => html! {
             p.notice {
@@ -50,12 +49,12 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
             }
         },
         Some(status) => html! {
-            (progress_bar(&status, call.node().stage().unwrap_or(Stage::Wired), stores))
+            (progress_bar(&status, call.node().stage().unwrap_or(Stage::Wired)))
             @let guided = call.node().guide_status().await;
             @let retirement = call.shared.fleet.retirement(call.node()).await;
             // After the seal the old store is expected to go stale, so hide the gates and comparisons.
             @if let Some(over) = call.node().guided_move().filter(|guided| guided.over) {
-                (sealed_notice(&over, stores))
+                (sealed_notice(&over))
                 @if let Some(guided) = &guided { (guide::panel(&call, guided)) }
             } @else {
                 @let fleet = call.shared.fleet.query_or_cached(call.node()).await;
@@ -64,11 +63,11 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
                 div.split {
                     div {
                         @if guided.is_none() { (next(call.node(), &status, &blockers, retirement.as_ref())) }
-                        @if let Some(own) = call.node().preflight() { (gates(&own, &fleet, &blockers, stores)) }
+                        @if let Some(own) = call.node().preflight() { (gates(&own, &fleet, &blockers)) }
                     }
                     div {
                         (card("mirror", "Mirror status", &figures(&status, call.node())))
-                        (card("rollback", "Rollback", &rollback_status(&status, stores, call.node().guided_move().is_some())))
+                        (card("rollback", "Rollback", &rollback_status(&status, call.node().guided_move().is_some())))
                     }
                 }
             }
@@ -86,8 +85,7 @@ pub(super) fn summary_line(node: &Node) -> Markup {
             None => { (node.primary_store()) },
             Some(status) => {
                 @let stage = node.stage().unwrap_or(Stage::Wired);
-                @let stores = node.store_names();
-                (stores.of(status.primary)) " (secondary: " (stores.of(status.secondary)) ")"
+                (status.primary) " (secondary: " (status.secondary) ")"
                 "; migration stage " (stage) ": "
                 (title(stage).to_lowercase())
                 @let closed = status.gates.iter().filter(|gate| !gate.open).count();
@@ -107,14 +105,14 @@ fn step(status: &MigrationStatus) -> usize {
 }
 
 /// Renders the notice that rings and values have left the old store.
-fn sealed_notice(over: &GuidedMove, stores: StoreNames) -> Markup {
+fn sealed_notice(over: &GuidedMove) -> Markup {
     let since = u64::try_from(over.since_unix_ms).unwrap_or_default();
     html! {
         section.card aria-labelledby="over" {
             h2 id="over" { "The migration is " (over.stage) }
             p {
-                "Since " (date(since)) ", rings and values use only " (stores.of(over.to)) ". Their copy in "
-                (stores.of(over.from)) " is no longer updated, so rollback is not possible."
+                "Since " (date(since)) ", rings and values use only " (over.to) ". Their copy in "
+                (over.from) " is no longer updated, so rollback is not possible."
             }
             p { "Remaining steps:" }
             @for step in &over.next_steps { (guide::next_step(step)) }
@@ -139,7 +137,7 @@ fn remaining_uses(retirement: &Retirement) -> Markup {
     }
 }
 
-fn progress_bar(status: &MigrationStatus, now: Stage, stores: StoreNames) -> Markup {
+fn progress_bar(status: &MigrationStatus, now: Stage) -> Markup {
     html! {
         ol.rail aria-label="Stages" {
             @for stage in Stage::ALL {
@@ -153,7 +151,7 @@ fn progress_bar(status: &MigrationStatus, now: Stage, stores: StoreNames) -> Mar
         }
         @if let Some(flip) = &status.pending_flip {
             p.alert {
-                strong { "▲ The flip to " (stores.of(flip.to)) " has been blocked" }
+                strong { "▲ The flip to " (flip.to) " has been blocked" }
                 " for " (rounded_millis(flip.since_ms)) ": "
                 (visible(&flip.reason))
             }
@@ -167,7 +165,7 @@ fn flip_blockers(call: &Call, fleet: &FleetQuery) -> Blockers {
     let reason = |node: &FleetNode| match (&node.summary, &node.error) {
         (_, Some(error)) => Some(format!("The node {error}")),
         (Some(said), None) if said.preflight.is_none() => {
-            let store = call.shared.fleet.names_of(call.node(), &node.name).of(said.store);
+            let store = said.store;
             Some(format!("The node has one store only, {store}"))
         }
         _ => None,
@@ -188,9 +186,8 @@ fn flip_blockers(call: &Call, fleet: &FleetQuery) -> Blockers {
 
 /// Renders the configuration to apply next. A flip is suggested only if the fleet's verdict is safe.
 fn next(node: &Node, status: &MigrationStatus, blockers: &Blockers, retirement: Option<&Retirement>) -> Markup {
-    let stores = node.store_names();
-    let file = |mirror: bool, primary: Option<StoreKind>| {
-        RuntimeConfig { multi_kv_config: MultiKvConfig { mirror_enabled: Some(mirror), primary } }.to_yaml_with(stores)
+    let file = |mirror: bool, primary: Option<StoreName>| {
+        RuntimeConfig { multi_kv_config: MultiKvConfig { mirror_enabled: Some(mirror), primary } }.to_yaml()
     };
     let (about, text) = match step(status) {
         0 => ("Enable mirroring, so that every node writes to both stores.", Some(file(true, None))),
@@ -233,7 +230,8 @@ fn next(node: &Node, status: &MigrationStatus, blockers: &Blockers, retirement: 
 
 /// Returns the choice of stores without the old one.
 fn final_config(node: &Node, status: &MigrationStatus) -> String {
-    let [new, old] = [status.primary, status.secondary].map(|store| node.store_names().of(store));
+    let new = status.primary;
+    let old = status.secondary;
     let mut leases = node.config().kv.lease_stores.clone();
     leases.retain(|name| name != old.as_str());
     let leases = if leases.is_empty() { String::new() } else { format!("  lease_stores: [{}]\n", leases.join(", ")) };
@@ -242,7 +240,7 @@ fn final_config(node: &Node, status: &MigrationStatus) -> String {
 
 /// Renders the gates that block the flip on any node. Gates that are open on all checked nodes go in a collapsed
 /// section.
-fn gates(own: &Preflight, fleet: &FleetQuery, blockers: &Blockers, stores: StoreNames) -> Markup {
+fn gates(own: &Preflight, fleet: &FleetQuery, blockers: &Blockers) -> Markup {
     let checked = || fleet.nodes.iter().filter_map(|node| node.summary.as_ref()?.preflight.as_ref());
     // `blockers` comes from the fleet query, which may be older than `own`. Also list the gates that are
     // closed in `own` but missing from `blockers`.
@@ -263,7 +261,7 @@ fn gates(own: &Preflight, fleet: &FleetQuery, blockers: &Blockers, stores: Store
         }
     }
     let body = html! {
-        p.quiet { "These checks must pass on every node before reads switch to " (stores.of(own.to)) "." }
+        p.quiet { "These checks must pass on every node before reads switch to " (own.to) "." }
         @for wrong in &fleet.wrong { p { span.warn { "▲ " } (visible(wrong)) } }
         (blockers.list()) (newer.list()) (warnings.list())
         @if !open.is_empty() {
@@ -326,12 +324,12 @@ fn figures(status: &MigrationStatus, node: &Node) -> Markup {
 }
 
 /// Renders whether a rollback is safe. `is_guided` means that a decision is in effect, which overrides the runtime file.
-fn rollback_status(status: &MigrationStatus, stores: StoreNames, is_guided: bool) -> Markup {
+fn rollback_status(status: &MigrationStatus, is_guided: bool) -> Markup {
     html! {
         p {
             @match status.rollback {
                 _ if step(status) < 2 => {
-                    strong { "Not needed yet: " } "this node still reads " (stores.of(status.primary))
+                    strong { "Not needed yet: " } "this node still reads " (status.primary)
                     "."
                     @if status.mirror_enabled {
                         " To cancel the migration, "
@@ -340,17 +338,17 @@ fn rollback_status(status: &MigrationStatus, stores: StoreNames, is_guided: bool
                     }
                 },
                 Rollback::Safe => {
-                    strong.good { "✓ Safe: " } (stores.of(status.secondary))
+                    strong.good { "✓ Safe: " } (status.secondary)
                     " has all data. To roll back, "
                     @if is_guided { "run " code { "annulus migrate rollback" } "." }
                     @else { "set it as the primary in the runtime file." }
                 },
                 Rollback::Stale { .. } if rollback_blockers(&status.gates).next().is_none() => {
-                    strong { "▲ Not verified: " } (stores.of(status.secondary))
+                    strong { "▲ Not verified: " } (status.secondary)
                     " is not known to lack data, so you can roll back. Any differences are reported afterwards."
                 },
                 Rollback::Stale { age_ms } => {
-                    strong.bad { "▲ Not safe yet: " } (stores.of(status.secondary))
+                    strong.bad { "▲ Not safe yet: " } (status.secondary)
                     " lacks the writes of the last " (rounded_millis(age_ms))
                     @if is_guided || status.mirror_enabled { ". Wait" } @else { ". Enable mirroring, and wait" }
                     " until this shows Safe."

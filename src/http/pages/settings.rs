@@ -140,7 +140,7 @@ pub(in crate::http) async fn runtime_config(call: Call) -> Result<Response, ApiE
                 @else {
                     section.card {
                         h2 { "In effect" }
-                        (snippet(&view.config.to_yaml_with(call.node().store_names())))
+                        (snippet(&view.config.to_yaml()))
                         p.quiet {
                             "Changed " (count(view.reloads, "time"))
                             " since startup. Nodes that loaded the same files have the same hash: "

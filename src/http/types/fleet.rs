@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_core::kv::StoreKind;
+use annulus_core::kv::StoreName;
 use annulus_core::ring::fleet::ListedNode;
 use annulus_core::wording;
 use serde::{Deserialize, Serialize};
@@ -21,13 +21,24 @@ pub struct Summary {
     /// The node's state, as in [`Index`](super::Index).
     pub state: String,
     /// The store that the node reads.
-    pub store: StoreKind,
+    pub store: StoreName,
     /// The node's rings.
     pub rings: Vec<RingSummary>,
     /// The node's current problems.
     pub problems: Vec<Problem>,
     /// Whether the node could flip to its secondary store. `None` if it has only one store.
     pub preflight: Option<Preflight>,
+}
+
+impl Summary {
+    /// Returns the node's stores: the one that it reads, followed by its secondary if it has one.
+    #[must_use]
+    pub fn stores(&self) -> Vec<StoreName> {
+        match &self.preflight {
+            Some(preflight) => vec![preflight.primary, preflight.to],
+            None => vec![self.store],
+        }
+    }
 }
 
 /// An overview of one ring.

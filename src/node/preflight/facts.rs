@@ -7,7 +7,6 @@ use annulus_core::kv::StoreName;
 use annulus_core::migration::Gate;
 use annulus_core::migration::gate_table::{RUNTIME, STORES};
 
-const STORES_SEPARATOR: &str = " and ";
 const RUNTIME_PREFIX: &str = "loaded content ";
 
 /// The facts in one node's gates.
@@ -16,8 +15,6 @@ pub(super) struct Facts {
     pub(super) is_observer: bool,
     /// `None` if the node has loaded no runtime file.
     pub(super) runtime_content: Option<RuntimeContent>,
-    /// `None` if both stores are built in.
-    pub(super) custom_stores: Option<StorePair>,
 }
 
 impl Facts {
@@ -26,7 +23,6 @@ impl Facts {
         Self {
             is_observer: gates.iter().any(Gate::marks_observer),
             runtime_content: reason(RUNTIME).map(RuntimeContent::from_reason),
-            custom_stores: reason(STORES).map(StorePair::from_reason),
         }
     }
 }
@@ -47,25 +43,10 @@ impl RuntimeContent {
     }
 }
 
-/// The names of a node's two stores, in an order that does not depend on which is the primary.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct StorePair {
-    names: Vec<String>,
-}
-
-impl StorePair {
-    pub(super) fn new(mut stores: [StoreName; 2]) -> Self {
-        stores.sort();
-        Self { names: stores.iter().map(StoreName::to_string).collect() }
-    }
-
-    fn from_reason(reason: &str) -> Self {
-        Self { names: reason.split(STORES_SEPARATOR).map(str::to_owned).collect() }
-    }
-
-    pub(super) fn to_gate(&self) -> Gate {
-        open_gate(STORES, self.names.join(STORES_SEPARATOR))
-    }
+/// Returns the gate that names a node's two stores, in alphabetical order. 0.1.6 compares it, because it sees only
+/// placeholders for custom stores in the other fields.
+pub(super) fn stores_gate(one: StoreName, other: StoreName) -> Gate {
+    open_gate(STORES, format!("{} and {}", one.min(other), one.max(other)))
 }
 
 fn open_gate(name: &'static str, reason: String) -> Gate {
@@ -79,14 +60,14 @@ mod tests {
     #[test]
     fn facts_travel_as_the_sentences_that_other_nodes_parse() {
         let content = RuntimeContent { hash: "00ff".to_owned() };
-        let stores = StorePair::new(["redis", "postgres"].map(|name| name.parse().expect("a valid name")));
-        let gates = [content.to_gate(), stores.to_gate()];
+        let [redis, postgres] = ["redis", "postgres"].map(|name| name.parse().expect("a valid name"));
+        let gates = [content.to_gate(), stores_gate(redis, postgres)];
 
         let written = gates.each_ref().map(|gate| format!("{}: {}", gate.name, gate.reason));
         assert_eq!(written, ["runtime: loaded content 00ff", "stores: postgres and redis"]);
         assert!(gates.iter().all(|gate| gate.open));
 
-        let expected = Facts { is_observer: false, runtime_content: Some(content), custom_stores: Some(stores) };
+        let expected = Facts { is_observer: false, runtime_content: Some(content) };
         assert_eq!(Facts::from_gates(&gates), expected);
     }
 }

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use annulus_core::kv::{StoreError, StoreKind};
+use annulus_core::kv::{StoreError, StoreKind, StoreName};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use hyper::{Method, StatusCode};
@@ -205,7 +205,7 @@ impl Client {
     /// written.
     pub(super) async fn write(&self, key: &str, value: Vec<u8>, index: u64) -> Result<bool, StoreError> {
         let size = value.len();
-        let too_large = |limit| StoreError::TooLarge { store: StoreKind::Consul, key: key.to_owned(), size, limit };
+        let too_large = |limit| StoreError::TooLarge { store: StoreName::CONSUL, key: key.to_owned(), size, limit };
         if size > VALUE_LIMIT {
             return Err(too_large(VALUE_LIMIT));
         }
@@ -351,7 +351,7 @@ impl Client {
         let reason = format!("{status}: {}", self.error_text(response).await);
         let is_temporary = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT);
         if (status.is_client_error() && !is_temporary) || is_about_name(&reason) {
-            return Err(StoreError::Refused { store: StoreKind::Consul, operation, key: key.to_owned(), reason });
+            return Err(StoreError::Refused { store: StoreName::CONSUL, operation, key: key.to_owned(), reason });
         }
         // Name the key, because a server or proxy may fail for this key alone.
         Err(unavailable(format!("{reason} ({operation} of {key:?})")))
@@ -445,7 +445,7 @@ fn append_query(url: &mut String, query: &[String]) {
 }
 
 fn unavailable(reason: impl Into<String>) -> StoreError {
-    StoreError::Unavailable { store: StoreKind::Consul, reason: reason.into() }
+    StoreError::Unavailable { store: StoreName::CONSUL, reason: reason.into() }
 }
 
 pub(super) fn malformed(what: &str) -> StoreError {
@@ -454,7 +454,7 @@ pub(super) fn malformed(what: &str) -> StoreError {
 
 fn bad_key(operation: &'static str, key: &str) -> StoreError {
     StoreError::Refused {
-        store: StoreKind::Consul,
+        store: StoreName::CONSUL,
         operation,
         key: key.to_owned(),
         reason:

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::kv::{StoreError, StoreKind};
+use annulus_core::kv::{StoreError, StoreName};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
@@ -163,7 +163,7 @@ impl Http {
     /// Converts a request failure into a store error.
     pub(super) fn error(&self, failed: RequestError) -> StoreError {
         match failed {
-            RequestError::TimedOut => StoreError::Timeout { store: StoreKind::Consul, after: self.timeout },
+            RequestError::TimedOut => StoreError::Timeout { store: StoreName::CONSUL, after: self.timeout },
             RequestError::Other(reason) => unavailable(reason),
         }
     }
@@ -227,7 +227,7 @@ impl HttpResponse {
 }
 
 fn unavailable(reason: impl Into<String>) -> StoreError {
-    StoreError::Unavailable { store: StoreKind::Consul, reason: reason.into() }
+    StoreError::Unavailable { store: StoreName::CONSUL, reason: reason.into() }
 }
 
 /// Percent-encodes everything except `/` and the unreserved characters of RFC 3986.

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use annulus_core::kv::{FailedServer, StoreError, StoreKind};
+use annulus_core::kv::{FailedServer, StoreError, StoreName};
 use futures_core::Stream;
 use parking_lot::Mutex;
 use prost::Message;
@@ -253,7 +253,7 @@ impl RpcClient {
                     ErrorClass::Failure => unavailable(describe(&status)),
                 },
                 Ok(Err(Failure::BadToken)) => return Err(malformed("the auth token is not a valid header value")),
-                Err(_) => StoreError::Timeout { store: StoreKind::Etcd, after: self.timeout },
+                Err(_) => StoreError::Timeout { store: StoreName::ETCD, after: self.timeout },
             };
             self.server(at).set_failure(Some(error.to_string()));
             self.fail_over(at);
@@ -343,7 +343,7 @@ impl RpcClient {
                 },
                 Ok(Err(Failure::BadToken)) => {}
                 Err(_) => {
-                    let error = StoreError::Timeout { store: StoreKind::Etcd, after: self.timeout };
+                    let error = StoreError::Timeout { store: StoreName::ETCD, after: self.timeout };
                     server.set_failure(Some(error.to_string()));
                 }
             }
@@ -421,7 +421,7 @@ fn require_leader<T>(request: &mut Request<T>) {
 
 fn refused(call: &Rpc<'_>, status: &Status) -> StoreError {
     StoreError::Refused {
-        store: StoreKind::Etcd,
+        store: StoreName::ETCD,
         operation: call.operation,
         key: call.key.to_owned(),
         reason: describe(status),

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use annulus_core::kv::{StoreError, StoreKind};
+use annulus_core::kv::{StoreError, StoreName};
 use futures_util::{StreamExt as _, stream};
 use prost::Message as _;
 use tonic::Streaming;
@@ -162,7 +162,7 @@ impl Client {
         let request = write_request(key, value, revision)?;
         let limit = self.limit_of(&request, size);
         if size > limit {
-            return Err(StoreError::TooLarge { store: StoreKind::Etcd, key: key.to_owned(), size, limit });
+            return Err(StoreError::TooLarge { store: StoreName::ETCD, key: key.to_owned(), size, limit });
         }
         let call = Rpc { operation: "write", key, path: path::TXN, idempotent: false };
         let answer: TxnResponse = match self.rpc.unary(&call, request).await {
@@ -170,7 +170,7 @@ impl Client {
             // the highest value that it could have.
             Err(StoreError::Refused { reason, .. }) if is_size_error(&reason) => {
                 let limit = size.saturating_sub(1);
-                return Err(StoreError::TooLarge { store: StoreKind::Etcd, key: key.to_owned(), size, limit });
+                return Err(StoreError::TooLarge { store: StoreName::ETCD, key: key.to_owned(), size, limit });
             }
             answer => answer?,
         };
@@ -334,7 +334,7 @@ fn positive(revision: i64) -> Result<u64, StoreError> {
 pub(super) fn range_of(operation: &'static str, target: &Target) -> Result<(Vec<u8>, Vec<u8>), StoreError> {
     match target {
         Target::Key(key) if key.is_empty() => Err(StoreError::Refused {
-            store: StoreKind::Etcd,
+            store: StoreName::ETCD,
             operation,
             key: String::new(),
             reason: "keys must not be empty".to_owned(),

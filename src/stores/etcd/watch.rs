@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use annulus_core::backoff::Backoff;
-use annulus_core::kv::{StoreError, StoreKind};
+use annulus_core::kv::{StoreError, StoreName};
 
 use super::client::{Change, Client, Position, WatchUpdate};
 use crate::stores::remote::feed::Feed;
@@ -135,7 +135,7 @@ impl Follower<'_> {
         let name = self.feed.target.name().clone();
         // etcd rejects an empty key, so probe a dummy key if the watched prefix is empty. It need not exist.
         let key = if name.is_empty() { "0" } else { &*name };
-        let late = StoreError::Timeout { store: StoreKind::Etcd, after: patience };
+        let late = StoreError::Timeout { store: StoreName::ETCD, after: patience };
         let answer = tokio::time::timeout(patience, self.client.revision_of(key)).await;
         let revision = answer.unwrap_or(Err(late)).map_err(RestartReason::Store)?.unwrap_or(0);
         // The stream can miss a write if the probe reached a different server.

@@ -10,13 +10,13 @@ macro_rules! delegate_store {
             use annulus_core::clock::Now;
             use annulus_core::kv::{
                 BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Listing, Reads, Store, StoreError,
-                StoreKind, Value, ValueSize, Watch,
+                StoreName, Value, ValueSize, Watch,
             };
 
             impl Store for $type {
                 $crate::stores::forward::forward! {
                     to store;
-                    fn kind() -> StoreKind;
+                    fn name() -> StoreName;
                     fn get(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
                     fn list(prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
                     fn get_latest(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;

@@ -11,7 +11,7 @@ use annulus_core::kv::pair::MAX_VALUE_LEN;
 use annulus_core::kv::undecodable::check_write;
 use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Codec, Codecs, Decide, Entry, FailedServer, Listing, Reads, Store, StoreError,
-    StoreKind, StoreName, Value, ValueSize, Visibility, Watch,
+    StoreName, Value, ValueSize, Visibility, Watch,
 };
 use annulus_core::migration::values::is_membership;
 use annulus_core::ring::Desc;
@@ -272,10 +272,6 @@ fn sorted(mut keys: Vec<String>) -> Vec<String> {
 }
 
 impl Store for RemoteStore {
-    fn kind(&self) -> StoreKind {
-        self.settings.name.kind()
-    }
-
     fn name(&self) -> StoreName {
         self.settings.name
     }

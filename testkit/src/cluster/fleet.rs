@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::config::{Config, RingConfig};
-use annulus::kv::StoreKind;
+use annulus::kv::{StoreKind, StoreName};
 use annulus::node::Members;
 use annulus::ring::InstanceState;
 use annulus::stores::memory::Memory;
@@ -184,7 +184,8 @@ impl Fleet {
     }
 
     /// Waits until `store` is the primary on every node and the switch is complete.
-    pub async fn primary(&self, store: StoreKind) {
+    pub async fn primary(&self, store: impl Into<StoreName>) {
+        let store: StoreName = store.into();
         for node in &self.nodes {
             until_with_state(
                 &format!("{} reads {store}", node.id()),

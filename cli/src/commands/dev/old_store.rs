@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus::kv::{SharedStore, StoreError, StoreKind};
+use annulus::kv::{SharedStore, StoreError, StoreName};
 use annulus::stores::consul::{ConsulOptions, ConsulStore};
 use annulus::stores::etcd::{EtcdOptions, EtcdStore};
 use annulus::stores::memory::Memory;
@@ -38,10 +38,10 @@ impl OldStore {
         Self::InMemory(Memory::new())
     }
 
-    pub(super) fn kind(&self) -> StoreKind {
+    pub(super) fn name(&self) -> StoreName {
         match self {
-            Self::InMemory(_) => StoreKind::InMemory,
-            Self::Server(server) => server.kind(),
+            Self::InMemory(_) => StoreName::IN_MEMORY,
+            Self::Server(server) => server.name(),
         }
     }
 }
@@ -72,21 +72,21 @@ impl Server {
             // Deleting a key that does not exist needs write access, but changes nothing.
             client.delete(&format!("{prefix}check")).await
         };
-        check.await.with_context(|| format!("cannot use the {} server at {}", client.kind(), escape(address)))?;
+        check.await.with_context(|| format!("cannot use the {} server at {}", client.name(), escape(address)))?;
         Ok(Self { address: address.to_owned(), prefix, client })
     }
 
-    pub(super) fn kind(&self) -> StoreKind {
-        self.client.kind()
+    pub(super) fn name(&self) -> StoreName {
+        self.client.name()
     }
 
     /// Deletes every key under the prefix. The nodes must have stopped.
     pub(super) async fn delete_keys(&self) -> anyhow::Result<()> {
         let failed = || {
-            let kind = self.kind();
+            let name = self.name();
             let address = escape(&self.address);
             format!(
-                "cannot delete the keys under {} from the {kind} server at {address}; delete them yourself",
+                "cannot delete the keys under {} from the {name} server at {address}; delete them yourself",
                 self.prefix
             )
         };

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use annulus::kv::StoreKind;
+use annulus::kv::StoreName;
 use serde::Serialize;
 
 use super::cluster::Cluster;
@@ -19,7 +19,7 @@ pub(super) struct Overview {
     control: SocketAddr,
     directory: String,
     /// The store that the migration starts from, if there is a migration.
-    old_store: Option<StoreKind>,
+    old_store: Option<StoreName>,
     /// The key prefix on the Consul or etcd server, if there is a server.
     prefix: Option<String>,
 }
@@ -45,7 +45,7 @@ impl Overview {
             ring: RING,
             control,
             directory: cluster.directory().display().to_string(),
-            old_store: cluster.old_store().map(OldStore::kind),
+            old_store: cluster.old_store().map(OldStore::name),
             prefix: match cluster.old_store() {
                 Some(OldStore::Server(server)) => Some(server.prefix.clone()),
                 _ => None,

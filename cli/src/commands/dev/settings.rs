@@ -72,10 +72,10 @@ pub(super) fn config(
     settings.extend(COMMON.iter().map(ToString::to_string));
     if let Some(old_store) = old_store {
         settings.extend(MIGRATION.iter().map(ToString::to_string));
-        settings.push(format!("kv.multi.primary={}", old_store.kind()));
+        settings.push(format!("kv.multi.primary={}", old_store.name()));
     }
     if let Some(OldStore::Server(server)) = old_store {
-        let key = if server.kind() == StoreKind::Consul { "kv.consul.host" } else { "kv.etcd.endpoints" };
+        let key = if server.name() == StoreKind::Consul { "kv.consul.host" } else { "kv.etcd.endpoints" };
         settings.extend([format!("{key}={}", server.address), format!("kv.root={}", server.prefix)]);
     }
     Ok(settings.into_iter().fold(Config::loader(), |loader, setting| loader.set(setting)).load()?.config)

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 use annulus::config::{format_duration, parse_duration};
 use annulus::http::types::{GuideOrder, GuideStatus, Rings};
-use annulus::kv::StoreNames;
 use annulus::migration::{Countdown, Epoch, Stage, Step};
 use annulus_core::cold::CollectMap as _;
 use annulus_core::guide::check_sequence;
@@ -149,8 +148,7 @@ impl LeadArgs {
             let asks = self.confirms && !self.dry_run && stage < Stage::Sealed;
             // The final report has the warning too, but it comes after the question, and never with `--no-wait`.
             if let Some(epoch) = status.epoch.as_ref().filter(|_| asks || self.no_wait)
-                && let Some(warning) =
-                    retirement::warning(&retirement::fetch(&client, status.store_name(epoch.from)).await)
+                && let Some(warning) = retirement::warning(&retirement::fetch(&client, epoch.from).await)
             {
                 print_stderr(&warning);
             }
@@ -191,7 +189,7 @@ impl LeadArgs {
         }
         let status = send_order(&client, &order).await?;
         if self.no_wait {
-            output.print(&status, || text(&status, status.store_names()))?;
+            output.print(&status, || text(&status))?;
             return Ok(ExitCode::SUCCESS);
         }
         follow(&client, Some(goal), check, output).await
@@ -322,12 +320,12 @@ async fn follow(
         if is_over && checked.is_none() {
             bar.finish_and_clear();
             let retirement = match status.epoch.as_ref().filter(|epoch| epoch.stage >= Stage::Sealed) {
-                Some(epoch) => Some(retirement::fetch(client, status.store_name(epoch.from)).await),
+                Some(epoch) => Some(retirement::fetch(client, epoch.from).await),
                 None => None,
             };
             let uses = retirement.as_ref().map(retirement::text).unwrap_or_default();
             let json = WithRetirement { output: &status, retirement: retirement.as_ref() };
-            output.print(&json, || text(&status, status.store_names()) + &uses)?;
+            output.print(&json, || text(&status) + &uses)?;
             return Ok(if is_there && !called_back { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -406,7 +404,7 @@ fn progress(status: &GuideStatus) -> String {
     if waits.is_empty() { what } else { format!("{what}; waiting for {waits}") }
 }
 
-fn text(status: &GuideStatus, names: StoreNames) -> String {
+fn text(status: &GuideStatus) -> String {
     let mut table = Table::new(&["NODE", "STAGE", "GATES NOT OPEN"]);
     for (node, ack) in &status.fleet.nodes {
         let closed = ack.as_ref().map(|ack| ack.closed.keys().cloned().collect::<Vec<_>>().join(", "));
@@ -418,7 +416,7 @@ fn text(status: &GuideStatus, names: StoreNames) -> String {
     }
     let mut text = table.into_text();
     if let Some(epoch) = &status.epoch {
-        text += &manual_steps(status, (epoch.from, epoch.to), epoch.stage, names);
+        text += &manual_steps(status, (epoch.from, epoch.to), epoch.stage);
         if epoch.stage != epoch.goal || !epoch.reason.is_empty() {
             text += &format!("reason from {}: {}\n", escape(&epoch.issuer), escape(&epoch.reason));
         }

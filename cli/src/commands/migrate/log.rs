@@ -188,7 +188,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::collections::BTreeMap;
 
-    use annulus::config::StoreKind;
+    use annulus::config::StoreName;
 
     use super::*;
 
@@ -197,8 +197,8 @@ mod tests {
         Epoch {
             number: 1,
             previous: String::new(),
-            from: StoreKind::Consul,
-            to: StoreKind::Memberlist,
+            from: StoreName::CONSUL,
+            to: StoreName::MEMBERLIST,
             stage,
             step,
             goal,

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use annulus::config::{StoreKind, TokenStrategy, format_duration, parse_duration};
+use annulus::config::{StoreKind, StoreName, TokenStrategy, format_duration, parse_duration};
 use annulus::http::types::{GuideLog, GuideOrder, GuideStatus, Preflight, Rings, StoreKeys};
-use annulus::kv::StoreNames;
 use annulus::migration::{Blocker, FlipVerdict, Objection, ParityReport, Retirement, Stage};
 use annulus_core::guide::{LastCheck, StepCheck, check_not_rolling_back, retarget};
 use annulus_core::migration::gate_table::{RESPONSE, ROLLBACK, STEADY};
@@ -81,19 +80,11 @@ pub(crate) struct MigrationPlan {
     retirement: Option<Retirement>,
     /// Suggested next commands.
     next_steps: Vec<String>,
-    /// Maps the placeholder `StoreKind` values in `objections` to the names of custom stores.
-    #[serde(skip_serializing_if = "StoreNames::is_empty")]
-    store_names: StoreNames,
 }
 
 /// Returns instructions for editing the runtime file of members that do not take part in guided migrations, or an empty
 /// string if there are no such members.
-pub(crate) fn manual_steps(
-    status: &GuideStatus,
-    (from, to): (StoreKind, StoreKind),
-    stage: Stage,
-    names: StoreNames,
-) -> String {
+pub(crate) fn manual_steps(status: &GuideStatus, (from, to): (StoreName, StoreName), stage: Stage) -> String {
     if status.fleet.others.is_empty() {
         return String::new();
     }
@@ -103,7 +94,7 @@ pub(crate) fn manual_steps(
         "edit the runtime file of {} by hand to contain multi_kv_config: {{ mirror_enabled: {}, primary: {} }}\n",
         escape(&others),
         runtime.mirror_enabled.unwrap_or_default(),
-        names.of(runtime.primary.unwrap_or(from)),
+        runtime.primary.unwrap_or(from),
     )
 }
 
@@ -204,9 +195,8 @@ impl MigrationPlan {
         let sizes: Vec<u64> = sizes.collect();
         let rates =
             sizes.iter().zip(&settings.rings).map(|(size, ring)| *size as f64 / ring.period().as_secs_f64().max(1.0));
-        let store_names = guide.store_names();
-        let by_hand = Some(manual_steps(&guide, stores, at, store_names)).filter(|text| !text.is_empty());
-        let check = StepCheck { fleet: &guide.fleet, stores, names: store_names, overrides: &order.overrides };
+        let by_hand = Some(manual_steps(&guide, stores, at)).filter(|text| !text.is_empty());
+        let check = StepCheck { fleet: &guide.fleet, stores, overrides: &order.overrides };
         let mut verdict = check.preview(running.as_ref(), &way);
         let mut parity_error = None;
         let log: ApiResponse<GuideLog> = client.get("/api/v1/migration/log").await?;
@@ -221,7 +211,7 @@ impl MigrationPlan {
             let unfinished = compared.as_ref().err().and_then(preflight::unfinished_comparison);
             let compared = compared.map_err(|error| format!("{error:#}"));
             let node: ApiResponse<Preflight> = client.get(preflight::PATH).await?;
-            let blocker = last.blocker(compared.as_deref().map_err(String::as_str), &node.gates, store_names);
+            let blocker = last.blocker(compared.as_deref().map_err(String::as_str), &node.gates);
             verdict.blockers.extend(blocker.or(unfinished));
             parity_error = compared.err().filter(|_| verdict.is_safe());
         }
@@ -231,14 +221,14 @@ impl MigrationPlan {
         let waits = UsualWaits::of(&guide, stage, &order, &settings.timing());
         let takes = estimate.duration(&way[1..], &order, &waits, comparison_took, status.backfill.verified);
         let refusal = running.as_ref().and_then(|latest| {
-            retarget((&latest.id(), latest), goal, store_names).and_then(|_| check_not_rolling_back(latest, goal)).err()
+            retarget((&latest.id(), latest), goal).and_then(|_| check_not_rolling_back(latest, goal)).err()
         });
 
         let flips = !order.back && way[1..].contains(&Stage::Flipped) && !order.overrides.contains_key(STEADY);
         let draw_anew = settings.rings.iter().filter(|ring| !order.back && ring.regenerates_tokens());
-        let to_gossip = !order.back && store_names.of(stores.1) == StoreKind::Memberlist;
+        let to_gossip = !order.back && stores.1 == StoreKind::Memberlist;
         // Until the way back has begun, the node reports on the finished migration, whose old store is now the target.
-        let old = store_names.of(stores.0);
+        let old = stores.0;
         let retirement = if order.back { None } else { Some(retirement::fetch(client, old).await) };
         let follows_another = running.is_none() && guide.epoch.as_ref().is_some_and(|last| last.stage == Stage::Clean);
         Ok(Self {
@@ -271,7 +261,6 @@ impl MigrationPlan {
             way,
             canary: order.canary,
             by_hand,
-            store_names,
         })
     }
 

@@ -1,6 +1,6 @@
 //! The point from which an order would start: the migration that it belongs to, and the fleet's stage.
 
-use annulus::config::{StoreKind, StoreName};
+use annulus::config::StoreName;
 use annulus::http::types::{GuideStatus, Migration, Progress};
 use annulus::migration::{Epoch, MigrationStatus, Stage};
 use annulus_core::guide::{reached, starts_another};
@@ -11,7 +11,7 @@ use crate::client::{ApiResponse, Client};
 pub(super) struct Position {
     pub(super) stage: Stage,
     /// The old store and the new one.
-    pub(super) stores: (StoreKind, StoreKind),
+    pub(super) stores: (StoreName, StoreName),
     /// The latest decision of the migration that the order continues, or `None` if it starts one.
     pub(super) running: Option<Epoch>,
     pub(super) status: MigrationStatus,
@@ -23,11 +23,8 @@ impl Position {
         let Progress::Multi(status) = &migration.progress else { anyhow::bail!("this node has one store") };
         let config: ApiResponse<serde_json::Value> = client.get("/config").await?;
         let old = StoreName::deserialize(&config["kv"]["multi"]["primary"])?;
-        let configured = if migration.store_name(status.primary) == old {
-            (status.primary, status.secondary)
-        } else {
-            (status.secondary, status.primary)
-        };
+        let configured =
+            if status.primary == old { (status.primary, status.secondary) } else { (status.secondary, status.primary) };
 
         let running =
             guide.epoch.clone().filter(|epoch| !epoch.is_released() && !starts_another(epoch, configured, goal));

@@ -136,8 +136,8 @@ fn text(fleet: &FleetReport) -> String {
         table.row([
             cell(&node.node),
             cell(node.stage),
-            cell(node.store_names().of(node.primary)),
-            cell(node.store_names().of(node.to)),
+            cell(node.primary),
+            cell(node.to),
             format!("{open} of {} open{unknown}", node.gates.len()),
             rollback(node.rollback),
         ]);
@@ -147,7 +147,7 @@ fn text(fleet: &FleetReport) -> String {
         text += &format!(
             "\nThe nodes have flipped, so this verdict is about the way back to {}. To check a guided step, run\n\
              `annulus migrate seal` or `annulus migrate rollback` with --dry-run --exit-code.\n",
-            node.store_name(node.to)
+            node.to
         );
     }
     text.push_str(if fleet.safe { "\nsafe: nothing blocks the flip\n" } else { "\nNOT SAFE YET:\n" });

@@ -79,7 +79,7 @@ async fn backup_of(keys: usize) -> String {
 async fn commands_read_in_batches_and_repeat_rejected_requests() {
     let backup = backup_of(200).await;
     let server = Overloaded::default();
-    let configure = |config: &mut Config| config.kv = Config::builder("a").store_named(name("old")).build().unwrap().kv;
+    let configure = |config: &mut Config| config.kv = Config::builder("a").store(name("old")).build().unwrap().kv;
     let app = Application::start("a", configure, |builder| with_types(builder).backend("old", server.clone())).await;
 
     server.overload();

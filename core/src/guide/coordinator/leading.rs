@@ -16,7 +16,7 @@ use crate::guide::epoch::{Epoch, EpochId, Stage, Step};
 use crate::guide::last_check::LastCheck;
 use crate::guide::leader::{Countdown, Leader};
 use crate::kv::Mergeable as _;
-use crate::kv::{StoreKind, StoreNames};
+use crate::kv::StoreName;
 use crate::migration::{Gate, ParityReport, Progress};
 
 /// Interval at which clocks are measured again during the prepare and canary steps, in case they have been adjusted.
@@ -40,7 +40,7 @@ pub struct Proposal {
 impl Proposal {
     /// Returns the new store if the fleet is returning to the old one. The decision must not depend on that store.
     #[must_use]
-    pub fn abandoned_store(&self) -> Option<StoreKind> {
+    pub fn abandoned_store(&self) -> Option<StoreName> {
         let Epoch { stage, goal, to, .. } = self.epoch;
         (goal <= stage && goal < Stage::Flipped).then_some(to)
     }
@@ -54,9 +54,9 @@ impl Proposal {
     /// Returns this proposal if the comparison, and this node's `gates` after it, show that no data is lost. Otherwise
     /// returns a proposal to stay in the current stage, or `None` to keep waiting.
     #[must_use]
-    pub fn compared(self, result: Result<&ParityReport, &str>, gates: &[Gate], names: StoreNames) -> Option<Self> {
+    pub fn compared(self, result: Result<&ParityReport, &str>, gates: &[Gate]) -> Option<Self> {
         let Some(check) = self.check else { return Some(self) };
-        Some(Self { epoch: check.decide(self.epoch, check.blocker(result, gates, names))?, check: None, ..self })
+        Some(Self { epoch: check.decide(self.epoch, check.blocker(result, gates))?, check: None, ..self })
     }
 }
 
@@ -143,7 +143,7 @@ impl Coordinator {
         {
             return Some(Proposal { follows: id.clone(), epoch, starts: false, check: None });
         }
-        match self.leader.decide((id, latest), fleet, self.config.patience, now, self.config.names) {
+        match self.leader.decide((id, latest), fleet, self.config.patience, now) {
             Next::Done => self.resign(),
             Next::Wait(waits) => self.waits = waits,
             Next::Soak => {

@@ -85,7 +85,7 @@ impl Coordinator {
         let follows = self.chain.latest().map(|(id, _)| id.clone()).unwrap_or_default();
         let running = self.running(goal)?;
         let epoch = match running {
-            Some(latest) => retarget((&follows, latest), goal, self.config.names)?,
+            Some(latest) => retarget((&follows, latest), goal)?,
             None => self.first(&follows, goal, status),
         };
         let stage = epoch.stage;

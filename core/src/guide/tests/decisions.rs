@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use super::super::*;
 use super::{ack, blocker, rest, status_at};
 use crate::clock::Now;
-use crate::kv::StoreNames;
 use crate::kv::{Mergeable, laws};
 use crate::migration::{Objection, Phase};
 
@@ -34,7 +33,7 @@ impl InstantFleet {
             let said = Ack { closed: self.closed.clone(), ..ack(follower, follower.target(node).unwrap()) };
             fleet.nodes.insert(node.clone(), Some(said));
         }
-        let next = advance(latest, &fleet, late, soaked, StoreNames::default());
+        let next = advance(latest, &fleet, late, soaked);
         if let Next::Issue(epoch) = &next {
             self.chain.push((**epoch).clone());
         }
@@ -60,13 +59,13 @@ impl InstantFleet {
 fn fleet_advances_and_rolls_back_but_cannot_roll_back_once_finished() {
     let mut fleet = InstantFleet::new(rest(Stage::Wired, Stage::Flipped));
     assert_eq!(fleet.go(), [Stage::Wired, Stage::Dual, Stage::Shadow, Stage::Flipped]);
-    let back = retarget(fleet.chain.latest().unwrap(), Stage::Dual, StoreNames::default()).unwrap();
+    let back = retarget(fleet.chain.latest().unwrap(), Stage::Dual).unwrap();
     fleet.chain.push(back);
     assert_eq!(fleet.go(), [Stage::Flipped, Stage::Shadow, Stage::Dual]);
-    let on = retarget(fleet.chain.latest().unwrap(), Stage::Clean, StoreNames::default()).unwrap();
+    let on = retarget(fleet.chain.latest().unwrap(), Stage::Clean).unwrap();
     fleet.chain.push(on);
     assert_eq!(fleet.go().last(), Some(&Stage::Clean));
-    let refused = retarget(fleet.chain.latest().unwrap(), Stage::Flipped, StoreNames::default()).unwrap_err();
+    let refused = retarget(fleet.chain.latest().unwrap(), Stage::Flipped).unwrap_err();
     assert!(refused.contains("cannot roll back"), "{refused}");
     assert_eq!(fleet.chain.breaks(), []);
 }
@@ -82,8 +81,7 @@ fn closed_gate_blocks_the_fleet_until_overridden() {
         matches!(fleet.step(true, true), (Next::Issue(epoch), _) if epoch.step == Step::Rest && epoch.goal == Stage::Wired)
     );
     let overrides = BTreeMap::from([("size".to_owned(), "one value, which nobody needs".to_owned())]);
-    let again =
-        Epoch { overrides, ..retarget(fleet.chain.latest().unwrap(), Stage::Dual, StoreNames::default()).unwrap() };
+    let again = Epoch { overrides, ..retarget(fleet.chain.latest().unwrap(), Stage::Dual).unwrap() };
     fleet.chain.push(again);
     assert_eq!(fleet.go().last(), Some(&Stage::Dual));
 }
@@ -112,7 +110,7 @@ fn decision_log_reports_when_the_current_stage_was_reached() {
     assert_eq!(chain.since(), None);
     let first = Epoch { unix_ms: 5, ..rest(Stage::Flipped, Stage::Sealed) };
     let there = Epoch { unix_ms: 70, ..first.successor(&first.id(), Stage::Sealed, Step::Rest, Stage::Sealed) };
-    let on = Epoch { unix_ms: 90, ..retarget((&there.id(), &there), Stage::Clean, StoreNames::default()).unwrap() };
+    let on = Epoch { unix_ms: 90, ..retarget((&there.id(), &there), Stage::Clean).unwrap() };
     [first, there, on].into_iter().for_each(|epoch| chain.push(epoch));
     assert_eq!(chain.since(), Some(70));
 }
@@ -146,12 +144,12 @@ fn unresponsive_node_triggers_a_fleet_rollback() {
         all.nodes.insert(node.clone(), Some(ack(follower, follower.target(node).unwrap())));
     }
     all.nodes.insert("c".to_owned(), Some(ack(&deaf, Stage::Shadow)));
-    let Next::Wait(waits) = advance(latest, &all, false, true, StoreNames::default()) else { panic!() };
+    let Next::Wait(waits) = advance(latest, &all, false, true) else { panic!() };
     assert_eq!(waits, ["c has not answered"]);
-    let Next::Issue(back) = advance(latest, &all, true, true, StoreNames::default()) else { panic!() };
+    let Next::Issue(back) = advance(latest, &all, true, true) else { panic!() };
     assert_eq!((back.step.clone(), back.stage, back.goal), (Step::Return, Stage::Shadow, Stage::Shadow));
     // The migration is not finished until that node has rolled back too.
-    let Next::Wait(waits) = advance((&back.id(), &back), &all, false, true, StoreNames::default()) else { panic!() };
+    let Next::Wait(waits) = advance((&back.id(), &back), &all, false, true) else { panic!() };
     assert_eq!(waits.len(), 3);
 }
 
@@ -161,7 +159,7 @@ fn decision_log_merges_keeps_100_entries_and_detects_tampering() {
     for number in 0..120 {
         let goal = if number % 2 == 0 { Stage::Dual } else { Stage::Wired };
         let last: &Epoch = epochs.last().unwrap();
-        epochs.push(retarget((&last.id(), last), goal, StoreNames::default()).unwrap());
+        epochs.push(retarget((&last.id(), last), goal).unwrap());
     }
     let whole = Chain::from(epochs.clone());
     assert_eq!((whole.iter().count(), whole.breaks().len()), (100, 0));
@@ -183,9 +181,7 @@ fn decision_log_merges_keeps_100_entries_and_detects_tampering() {
 #[test]
 fn empty_fleet_and_unguided_nodes_do_not_count_as_acknowledgements() {
     let first = rest(Stage::Flipped, Stage::Sealed);
-    let Next::Wait(waits) = advance((&first.id(), &first), &Fleet::default(), true, true, StoreNames::default()) else {
-        panic!()
-    };
+    let Next::Wait(waits) = advance((&first.id(), &first), &Fleet::default(), true, true) else { panic!() };
     assert_eq!(waits.len(), 1);
     // The operator must first reconfigure unguided members that would otherwise fall two stages behind.
     for (stage, goal, first) in [
@@ -204,7 +200,7 @@ fn empty_fleet_and_unguided_nodes_do_not_count_as_acknowledgements() {
             follower.adopt(id, latest);
             all.nodes.insert(node.clone(), Some(ack(follower, stage)));
         }
-        match (advance((id, latest), &all, false, true, StoreNames::default()), first) {
+        match (advance((id, latest), &all, false, true), first) {
             (Next::Wait(waits), Some(first)) => {
                 assert!(waits.len() == 1 && waits[0].starts_with("others: "), "{waits:?}");
                 assert!(waits[0].contains(first) && waits[0].ends_with("mimir-1"), "{waits:?}");
@@ -213,7 +209,7 @@ fn empty_fleet_and_unguided_nodes_do_not_count_as_acknowledgements() {
         }
         let overrides = BTreeMap::from([("others".to_owned(), "done by hand".to_owned())]);
         let taken = Epoch { overrides, ..latest.clone() };
-        assert!(matches!(advance((id, &taken), &all, false, true, StoreNames::default()), Next::Issue(_)));
+        assert!(matches!(advance((id, &taken), &all, false, true), Next::Issue(_)));
     }
 }
 
@@ -235,10 +231,7 @@ fn dead_canary_triggers_rollback_and_a_timed_out_abort_does_not_release_the_flee
     let (_, latest) = fleet.chain.latest().unwrap();
     assert_eq!((latest.stage, latest.goal, latest.is_released()), (Stage::Flipped, Stage::Flipped, false));
     fleet.closed.clear();
-    let back = Epoch {
-        releases: true,
-        ..retarget(fleet.chain.latest().unwrap(), Stage::Wired, StoreNames::default()).unwrap()
-    };
+    let back = Epoch { releases: true, ..retarget(fleet.chain.latest().unwrap(), Stage::Wired).unwrap() };
     fleet.chain.push(back);
     for _ in 0..20 {
         if fleet.chain.latest().unwrap().1.is_released() {
@@ -282,13 +275,7 @@ impl SoakingFleet {
     /// Returns the decision made `seconds` after the start.
     fn at(&mut self, seconds: u64) -> Next {
         let now = self.begun + Duration::from_secs(seconds);
-        self.leader.decide(
-            self.fleet.chain.latest().unwrap(),
-            &self.answers,
-            Patience::default(),
-            now,
-            StoreNames::default(),
-        )
+        self.leader.decide(self.fleet.chain.latest().unwrap(), &self.answers, Patience::default(), now)
     }
 
     fn assert_rolls_back(&mut self, seconds: u64, why: &str) {

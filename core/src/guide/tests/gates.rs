@@ -9,7 +9,6 @@ use bytes::Bytes;
 use super::super::gates::closed;
 use super::*;
 use crate::clock::Now;
-use crate::kv::StoreNames;
 use crate::migration::gates::Transition;
 use crate::migration::tests::world::{Fault, secs};
 use crate::migration::{Gate, MigrationStatus, Rollback};
@@ -129,7 +128,7 @@ fn minor_version_mismatch_or_clock_skew_blocks_the_flip_but_not_rollback() {
         let answer = Ack { version: version.to_owned(), ..ack(&follower, Stage::Shadow) };
         let mut fleet = Fleet { nodes: [("a".to_owned(), Some(answer))].into(), ..Fleet::default() };
         compare_nodes(&mut fleet, Some(epoch), "0.2.0", &[("a".to_owned(), ahead)].into());
-        match advance((id, epoch), &fleet, false, false, StoreNames::default()) {
+        match advance((id, epoch), &fleet, false, false) {
             Next::Wait(waits) => waits.concat(),
             _ => String::new(),
         }
@@ -158,7 +157,7 @@ fn each_gate_blocks_only_its_own_transitions() {
         ("primary health watch", "......x"),
     ] {
         for gate in gates.split(' ') {
-            let gates = vec![Gate::new(gate, Err(blocker("")), crate::kv::StoreNames::default())];
+            let gates = vec![Gate::new(gate, Err(blocker("")))];
             let status = MigrationStatus { gates, rollback: Rollback::Safe, ..status.clone() };
             let holds =
                 |transition: Option<Transition>| transition.is_some_and(|way| !closed(&status, &[], way).is_empty());
@@ -176,7 +175,7 @@ fn ack_at_the_goal_stage_reports_blockers_for_both_directions() {
     let mut follower = Follower::default();
     follower.adopt(&epoch.id(), &epoch);
     for (gate, expected) in [("members", (true, false)), ("lag", (false, true)), ("steady", (false, false))] {
-        let gates = vec![Gate::new(gate, Err(blocker("")), crate::kv::StoreNames::default())];
+        let gates = vec![Gate::new(gate, Err(blocker("")))];
         let primary = epoch.to;
         let status =
             MigrationStatus { gates, primary, mirror_enabled: true, rollback: Rollback::Safe, ..status.clone() };

@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::super::*;
 use super::rest;
 use crate::clock::Now;
-use crate::kv::StoreNames;
 
 #[test]
 fn leader_without_a_majority_issues_no_decision_unless_overridden() {
@@ -19,7 +18,7 @@ fn leader_without_a_majority_issues_no_decision_unless_overridden() {
             ..Fleet::default()
         };
         let now = begun + Duration::from_secs(seconds);
-        leader.decide((&epoch.id(), epoch), &fleet, Patience::default(), now, StoreNames::default())
+        leader.decide((&epoch.id(), epoch), &fleet, Patience::default(), now)
     };
     let first = rest(Stage::Flipped, Stage::Shadow);
     for seconds in [0, 100_000] {

@@ -9,7 +9,7 @@ use crate::inspect::observation::Store;
 use crate::inspect::ownership::{moved_keys, share};
 use crate::inspect::report::GateReport;
 use crate::inspect::stage::Stage;
-use crate::kv::StoreKind;
+use crate::kv::StoreName;
 use crate::migration::GateState::{Closed, Unknown};
 use crate::migration::gates::{FOREIGN, HEALTH, HEARTBEATS, PARITY, RING, SOURCES};
 use crate::migration::{Objection, live_entry, ppm, summarize_names, would_move};
@@ -158,9 +158,9 @@ fn heartbeats(ring: &RingView<'_>) -> GateReport {
     let mut check = Check::of_ring(HEARTBEATS, ring);
     let found = &ring.findings;
     let store = match ring.primary {
-        Store::Old => StoreKind::Memberlist,
+        Store::Old => StoreName::MEMBERLIST,
         // Only a process reports the stage `flipped`, and then it also names the old store.
-        Store::Gossip => ring.old_store.unwrap_or(StoreKind::Consul),
+        Store::Gossip => ring.old_store.map_or(StoreName::CONSUL, StoreName::from),
     };
     check.blame(Closed, found.stalled.iter().copied(), |instances, such_as| {
         Objection::HeartbeatsStalled { store, instances, such_as }.to_string()

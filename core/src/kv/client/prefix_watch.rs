@@ -55,7 +55,7 @@ impl<T: Mergeable> Kv<T> {
             while awaited.contains(&last) {
                 match select(watch.next(), deleted.as_mut()).await {
                     Either::Left((Some(change), _)) => self.apply(change, &mut awaited, &mut existing)?,
-                    Either::Left((None, _)) => return Err(StoreError::Closed(self.store.kind())),
+                    Either::Left((None, _)) => return Err(StoreError::Closed(self.store.name())),
                     Either::Right((result, _)) => {
                         result?;
                         awaited.remove(&last);
@@ -99,7 +99,7 @@ impl<T: Mergeable> Kv<T> {
                 return Ok(());
             }
         }
-        Err(StoreError::Closed(self.store.kind()))
+        Err(StoreError::Closed(self.store.name()))
     }
 }
 

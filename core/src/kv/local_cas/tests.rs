@@ -4,7 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::*;
-use crate::kv::{BoxFuture, Decide, Entry, LwwMap, StoreKind, Watch};
+use crate::kv::{BoxFuture, Decide, Entry, LwwMap, StoreName, Watch};
 
 /// A store that runs the callback twice, as after a conflicting write.
 #[derive(Default)]
@@ -19,8 +19,8 @@ struct Twice {
 }
 
 impl Store for Twice {
-    fn kind(&self) -> StoreKind {
-        StoreKind::InMemory
+    fn name(&self) -> StoreName {
+        StoreName::IN_MEMORY
     }
 
     fn get(&self, _: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {

@@ -2,33 +2,29 @@
 
 use std::time::Duration;
 
-use super::kind::StoreKind;
 use super::name::StoreName;
 use crate::kv::codec::CodecError;
 use crate::kv::panic_guard::Panicked;
 use crate::kv::value::{TypeMismatch, ValueError};
 
 /// An error from a store operation. The stored value is unchanged unless a variant states otherwise.
-///
-/// For a custom store, the field `store` holds the placeholder [`StoreKind::Multi`], `reason` holds the whole message
-/// with the store's name, and a timeout is reported as [`StoreError::Unavailable`].
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
     /// The store is unreachable or returned a server error. A write may still have been applied. Retry later.
-    #[error("{}", with_subject(*.store, "is not available", .reason))]
+    #[error("{store} is not available: {reason}")]
     Unavailable {
         /// The store.
-        store: StoreKind,
+        store: StoreName,
         /// The client's error message.
         reason: String,
     },
     /// The store refused the operation, for example because of an ACL or a limit. For a permission error, check the
     /// token or account.
-    #[error("{}", with_subject(*.store, &refusal(.operation, .key), .reason))]
+    #[error("{store} refused {operation} of key {key:?}: {reason}")]
     Refused {
         /// The store.
-        store: StoreKind,
+        store: StoreName,
         /// The refused operation.
         operation: &'static str,
         /// The key.
@@ -37,10 +33,10 @@ pub enum StoreError {
         reason: String,
     },
     /// The value exceeds the store's size limit.
-    #[error("the value of key {key:?} has {size} bytes, but {} accepts at most {limit}", subject(*.store))]
+    #[error("the value of key {key:?} has {size} bytes, but {store} accepts at most {limit}")]
     TooLarge {
         /// The store.
-        store: StoreKind,
+        store: StoreName,
         /// The key.
         key: String,
         /// The encoded size, in bytes.
@@ -104,16 +100,16 @@ pub enum StoreError {
     #[error("{0}")]
     Aborted(String),
     /// The store did not respond in time. A write may still have been applied.
-    #[error("{} did not answer within {}", subject(*.store), rounded(*.after))]
+    #[error("{store} did not answer within {}", rounded(*.after))]
     Timeout {
         /// The store.
-        store: StoreKind,
+        store: StoreName,
         /// The timeout that elapsed.
         after: Duration,
     },
     /// The node is shutting down, or the actor behind this store died while it handled the operation.
-    #[error("the {}store is closed", if *.0 == StoreKind::Multi { String::new() } else { format!("{} ", .0) })]
-    Closed(StoreKind),
+    #[error("the {}store is closed", if *.0 == StoreName::MULTI { String::new() } else { format!("{} ", .0) })]
+    Closed(StoreName),
     /// The write was refused, because its value encodes to bytes that do not decode. Change the value or its type.
     #[error(
         "cannot write key {key:?}, because the value would not decode again: {reason}. Check that the type can read \
@@ -129,24 +125,6 @@ pub enum StoreError {
     },
 }
 
-fn subject(store: StoreKind) -> &'static str {
-    if store == StoreKind::Multi { "the store" } else { store.as_str() }
-}
-
-fn refusal(operation: &str, key: &str) -> String {
-    format!("refused {operation} of key {key:?}")
-}
-
-/// Formats the message of an error that has a `reason`. For a custom store, `reason` already holds the whole message.
-fn with_subject(store: StoreKind, failure: &str, reason: &str) -> String {
-    if store == StoreKind::Multi { reason.to_owned() } else { format!("{store} {failure}: {reason}") }
-}
-
-/// Returns the value for an error's `reason` field: the whole message for a custom store, or else `reason` unchanged.
-fn reason_field(store: StoreName, failure: &str, reason: String) -> String {
-    if store.kind() == StoreKind::Multi { format!("{store} {failure}: {reason}") } else { reason }
-}
-
 /// Formats a timeout in milliseconds or tenths of a second, such as `500ms` or `6.7s`.
 fn rounded(timeout: Duration) -> String {
     if timeout < Duration::from_secs(1) {
@@ -157,23 +135,19 @@ fn rounded(timeout: Duration) -> String {
 }
 
 impl StoreError {
-    /// Creates a [`StoreError::Unavailable`] for a built-in or custom store.
+    /// Creates a [`StoreError::Unavailable`].
     pub fn unavailable(store: impl Into<StoreName>, reason: impl Into<String>) -> Self {
-        let store = store.into();
-        Self::Unavailable { store: store.kind(), reason: reason_field(store, "is not available", reason.into()) }
+        Self::Unavailable { store: store.into(), reason: reason.into() }
     }
 
-    /// Creates a [`StoreError::Refused`] for a built-in or custom store.
+    /// Creates a [`StoreError::Refused`].
     pub fn refused(
         store: impl Into<StoreName>,
         operation: &'static str,
         key: impl Into<String>,
         reason: impl Into<String>,
     ) -> Self {
-        let store = store.into();
-        let key = key.into();
-        let reason = reason_field(store, &refusal(operation, &key), reason.into());
-        Self::Refused { store: store.kind(), operation, key, reason }
+        Self::Refused { store: store.into(), operation, key: key.into(), reason: reason.into() }
     }
 
     /// Creates a [`StoreError::ReadOnly`].
@@ -181,21 +155,14 @@ impl StoreError {
         Self::ReadOnly { key: key.into() }
     }
 
-    /// Creates a [`StoreError::TooLarge`] for a built-in or custom store.
+    /// Creates a [`StoreError::TooLarge`].
     pub fn too_large(store: impl Into<StoreName>, key: impl Into<String>, size: usize, limit: usize) -> Self {
-        Self::TooLarge { store: store.into().kind(), key: key.into(), size, limit }
+        Self::TooLarge { store: store.into(), key: key.into(), size, limit }
     }
 
-    /// Creates a [`StoreError::Timeout`] for a built-in store, or a [`StoreError::Unavailable`] for a custom one.
+    /// Creates a [`StoreError::Timeout`].
     pub fn timeout(store: impl Into<StoreName>, after: Duration) -> Self {
-        let name = store.into();
-        match name.built_in() {
-            Some(store) => Self::Timeout { store, after },
-            None => Self::Unavailable {
-                store: name.kind(),
-                reason: format!("{name} did not answer within {}", rounded(after)),
-            },
-        }
+        Self::Timeout { store: store.into(), after }
     }
 
     /// Returns `true` if the store as a whole failed, rather than an operation on one key.

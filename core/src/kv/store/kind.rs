@@ -4,10 +4,9 @@ use strum::VariantNames as _;
 
 use crate::names::UnknownName;
 
-/// A kind of store, named as in configuration files, metrics and messages.
+/// A built-in store, as the configuration selects it.
 ///
-/// It covers only the built-in stores. For a custom store, fields of this type hold a placeholder, which
-/// [`StoreNames`](super::StoreNames) translates to a [`StoreName`](super::StoreName).
+/// Statuses, errors and events hold a [`StoreName`](super::StoreName), which can also name a custom store.
 #[derive(
     Clone,
     Copy,

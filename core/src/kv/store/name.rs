@@ -1,6 +1,5 @@
 //! The names of built-in and custom stores.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -13,7 +12,7 @@ const MAX_LEN: usize = 31;
 /// The name of a store: a built-in one, or a custom one that the application registers.
 ///
 /// A name has 1 to 31 lowercase ASCII letters, digits, `_` or `-`, and starts with a letter. Create it with
-/// [`str::parse`], or from a [`StoreKind`].
+/// [`str::parse`], or from a [`StoreKind`]. It can also be compared with a `StoreKind`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct StoreName {
@@ -28,9 +27,20 @@ pub struct StoreName {
 pub struct InvalidStoreName(String);
 
 impl StoreName {
-    fn unchecked(name: &str) -> Self {
+    /// The name of [`StoreKind::Memberlist`].
+    pub const MEMBERLIST: Self = Self::unchecked("memberlist");
+    /// The name of [`StoreKind::Consul`].
+    pub const CONSUL: Self = Self::unchecked("consul");
+    /// The name of [`StoreKind::Etcd`].
+    pub const ETCD: Self = Self::unchecked("etcd");
+    /// The name of [`StoreKind::InMemory`].
+    pub const IN_MEMORY: Self = Self::unchecked("inmemory");
+    /// The name of [`StoreKind::Multi`].
+    pub const MULTI: Self = Self::unchecked("multi");
+
+    const fn unchecked(name: &str) -> Self {
         let mut bytes = [0; MAX_LEN];
-        bytes[..name.len()].copy_from_slice(name.as_bytes());
+        bytes.split_at_mut(name.len()).0.copy_from_slice(name.as_bytes());
         Self { bytes, len: name.len() as u8 }
     }
 
@@ -43,20 +53,20 @@ impl StoreName {
     /// Returns the built-in store with this name, or `None` for a custom store.
     #[must_use]
     pub fn built_in(self) -> Option<StoreKind> {
-        use StoreKind::{Consul, Etcd, InMemory, Memberlist, Multi};
-        [Memberlist, Consul, Etcd, InMemory, Multi].into_iter().find(|kind| self == *kind)
+        Some(match self {
+            Self::MEMBERLIST => StoreKind::Memberlist,
+            Self::CONSUL => StoreKind::Consul,
+            Self::ETCD => StoreKind::Etcd,
+            Self::IN_MEMORY => StoreKind::InMemory,
+            Self::MULTI => StoreKind::Multi,
+            _ => return None,
+        })
     }
 
     /// Returns `true` unless the store is built in.
     #[must_use]
     pub fn is_custom(self) -> bool {
         self.built_in().is_none()
-    }
-
-    /// Returns the built-in store with this name, or the placeholder [`StoreKind::Multi`] for a custom store.
-    #[must_use]
-    pub fn kind(self) -> StoreKind {
-        self.built_in().unwrap_or(StoreKind::Multi)
     }
 
     /// Like [`StoreKind::is_remote`]. Every custom store counts as remote.
@@ -124,70 +134,6 @@ impl fmt::Debug for StoreName {
     }
 }
 
-/// Translates the [`StoreKind`]s in a node's status to the names of its stores.
-///
-/// A `StoreKind` cannot name a custom store, so status types hold a placeholder for it: [`StoreKind::Multi`]. If a node
-/// has two custom stores, the alphabetically later one is [`StoreKind::InMemory`]. A placeholder is meaningful only
-/// together with the table of the node that reported it. Translate it before you display or compare it.
-///
-/// The JSON form maps placeholders to names, such as `{"multi": "redis"}`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "BTreeMap<StoreKind, StoreName>", into = "BTreeMap<StoreKind, StoreName>")]
-pub struct StoreNames([Option<StoreName>; 2]);
-
-const PLACEHOLDERS: [StoreKind; 2] = [StoreKind::Multi, StoreKind::InMemory];
-
-impl StoreNames {
-    /// Creates the table of a node with one or two stores. Their order does not matter.
-    #[must_use]
-    pub fn new(stores: &[StoreName]) -> Self {
-        let mut custom: Vec<_> = stores.iter().copied().filter(|name| name.is_custom()).collect();
-        custom.sort_unstable();
-        Self([custom.first().copied(), custom.get(1).copied()])
-    }
-
-    /// Returns the name of the store that the node reports as `kind`.
-    #[must_use]
-    pub fn of(self, kind: StoreKind) -> StoreName {
-        self.entries().find(|(placeholder, _)| *placeholder == kind).map_or_else(|| kind.into(), |(_, name)| name)
-    }
-
-    /// Returns the kind that the node reports for a store. Returns `None` for a custom store that the node does not
-    /// have, and for a built-in store whose kind is in use as a placeholder.
-    #[must_use]
-    pub fn reported_as(self, name: StoreName) -> Option<StoreKind> {
-        let placeholder = self.entries().find(|(_, custom)| *custom == name).map(|(placeholder, _)| placeholder);
-        placeholder.or_else(|| name.built_in().filter(|kind| self.of(*kind) == name))
-    }
-
-    /// Returns `true` if the node has no custom store, so that every kind stands for itself.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.entries().next().is_none()
-    }
-
-    /// Returns the names of the custom stores, in alphabetical order.
-    pub fn custom(self) -> impl Iterator<Item = StoreName> {
-        self.0.into_iter().flatten()
-    }
-
-    fn entries(self) -> impl Iterator<Item = (StoreKind, StoreName)> {
-        PLACEHOLDERS.into_iter().zip(self.0).filter_map(|(placeholder, name)| Some((placeholder, name?)))
-    }
-}
-
-impl From<BTreeMap<StoreKind, StoreName>> for StoreNames {
-    fn from(names: BTreeMap<StoreKind, StoreName>) -> Self {
-        Self(PLACEHOLDERS.map(|placeholder| names.get(&placeholder).copied()))
-    }
-}
-
-impl From<StoreNames> for BTreeMap<StoreKind, StoreName> {
-    fn from(names: StoreNames) -> Self {
-        names.entries().collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -208,18 +154,5 @@ mod tests {
         assert_eq!(name(&"a".repeat(31)).as_str().len(), 31);
         assert!(name("redis-eu_1").is_custom());
         assert!(StoreKind::VARIANTS.iter().all(|kind| name(kind).built_in() == kind.parse().ok()));
-    }
-
-    #[test]
-    fn any_two_stores_are_reported_differently_and_in_either_order_alike() {
-        let all = ["memberlist", "consul", "etcd", "inmemory", "redis", "postgres"].map(name);
-        for (one, other) in all.iter().flat_map(|one| all.map(|other| (*one, other))).filter(|(a, b)| a != b) {
-            let names = StoreNames::new(&[one, other]);
-            assert_eq!(names, StoreNames::new(&[other, one]));
-            assert_eq!([one, other].map(|store| names.of(names.reported_as(store).unwrap())), [one, other]);
-            assert_eq!(names.reported_as(name("mysql")), None);
-            assert_eq!(serde_json::from_value::<StoreNames>(serde_json::json!(names)).unwrap(), names);
-        }
-        assert_eq!(StoreNames::new(&all[4..]).reported_as(name("inmemory")), None);
     }
 }

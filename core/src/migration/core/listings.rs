@@ -2,7 +2,7 @@
 
 use super::MultiCore;
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind, Visibility};
+use crate::kv::{StoreError, StoreName, Visibility};
 use crate::migration::model::message::{PrefixListing, TaskResult};
 
 impl MultiCore {
@@ -32,8 +32,8 @@ impl MultiCore {
 
     /// Records a listing of unmirrored keys. If the listing failed, keeps the previous successful result, so that an
     /// outage of the primary does not block a flip to the other store.
-    pub(super) fn record_unmirrored(&mut self, store: StoreKind, keys: Result<Vec<String>, String>) {
-        if store == self.shared.primary_kind() && (keys.is_ok() || !matches!(self.unmirrored, Some(Ok(_)))) {
+    pub(super) fn record_unmirrored(&mut self, store: StoreName, keys: Result<Vec<String>, String>) {
+        if store == self.shared.primary_name() && (keys.is_ok() || !matches!(self.unmirrored, Some(Ok(_)))) {
             self.unmirrored = Some(keys);
         }
     }

@@ -15,7 +15,7 @@ impl MultiCore {
     pub(super) fn runtime(&mut self, now: Now, runtime: RuntimeMulti, is_held: bool) {
         let config = &self.shared.config;
         let (a, b) = (config.primary, config.secondary);
-        let wanted = match runtime.primary.map(|kind| config.names().of(kind)) {
+        let wanted = match runtime.primary {
             None => None,
             Some(name) if name == a => Some(Side::A),
             Some(name) if name == b => Some(Side::B),

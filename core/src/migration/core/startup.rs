@@ -16,7 +16,7 @@ impl MultiCore {
         let shared = &mut self.shared;
         let is_gated =
             shared.config.require_parity && !shared.guided && runtime.mirror_enabled.unwrap_or(shared.durable.mirror);
-        let waits = is_gated && shared.durable.waiting && runtime.primary == Some(shared.other_kind());
+        let waits = is_gated && shared.durable.waiting && runtime.primary == Some(shared.other_name());
         let Some(key) = shared.config.record_key.as_ref().filter(|_| waits) else {
             shared.durable.first_runtime = None;
             return self.runtime(now, runtime, false);

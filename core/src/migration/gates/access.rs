@@ -39,7 +39,7 @@ pub(super) fn access_gate(facts: &Facts<'_>, _: Now) -> Option<Gate> {
     let primary = facts.shared.durable.primary;
     let reason = facts.unchecked(primary).or_else(|| facts.unchecked(primary.other()))?;
     if !facts.access.hidden[primary.index()].is_disjoint(&facts.access.used) {
-        return Some(facts.shared.gate(ACCESS, Err(Objection::Unchecked { reason })));
+        return Some(Gate::new(ACCESS, Err(Objection::Unchecked { reason })));
     }
-    Some(Gate { warning: Some(reason.clone()), ..facts.shared.gate(ACCESS, Ok(reason)) })
+    Some(Gate { warning: Some(reason.clone()), ..Gate::new(ACCESS, Ok(reason)) })
 }

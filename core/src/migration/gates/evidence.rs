@@ -119,9 +119,7 @@ impl Facts<'_> {
             live.extend(matched.map(|((id, _), member)| Live { key, id, member }));
         }
         let gate = |rule: &Rule| match rule.source {
-            Source::Instances(applies, check) if applies(self) => {
-                Some(self.shared.gate(rule.name, check(self, &live, now)))
-            }
+            Source::Instances(applies, check) if applies(self) => Some(Gate::new(rule.name, check(self, &live, now))),
             _ => None,
         };
         GATES.iter().filter_map(gate).collect()
@@ -150,7 +148,7 @@ pub(super) fn versions_gate(_: &Facts<'_>, _: &[Live<'_>], _: Now) -> Result<Str
 
 pub(super) fn heartbeats_gate(facts: &Facts<'_>, live: &[Live<'_>], now: Now) -> Result<String, Objection> {
     let shared = facts.shared;
-    let store = facts.shared.other_kind();
+    let store = facts.shared.other_name();
     let evidence = |one: &Live<'_>| facts.heartbeats.evidence(shared, one.key, one.id, now);
     if let Some((instances, such_as)) = select(live, |one| evidence(one) == Evidence::Stalled) {
         return Err(Objection::HeartbeatsStalled { store, instances, such_as });
@@ -170,16 +168,16 @@ pub(super) fn heartbeats_gate(facts: &Facts<'_>, live: &[Live<'_>], now: Now) ->
         Some((instances, such_as)) => Err(Objection::ForeignHeartbeats { store, instances, such_as }),
         // An observer has no instance of its own, so with a wrong key every check would pass on an empty ring.
         None if shared.config.observer && live.is_empty() => {
-            Err(Objection::NoLiveInstances { store: shared.primary_kind() })
+            Err(Objection::NoLiveInstances { store: shared.primary_name() })
         }
-        None if facts.retains_lost => Err(Objection::PrimaryLostEntries { store: shared.primary_kind() }),
+        None if facts.retains_lost => Err(Objection::PrimaryLostEntries { store: shared.primary_name() }),
         None => Ok(format!("every live instance writes heartbeats to {store}", store = shared.other_name())),
     }
 }
 
 pub(super) fn mirroring_gate(facts: &Facts<'_>, live: &[Live<'_>], _: Now) -> Result<String, Objection> {
     facts.members.ok_or(Objection::MembersUnknown)?;
-    let store = facts.shared.other_kind();
+    let store = facts.shared.other_name();
     let is_off = |one: &Live<'_>| match one.kind() {
         Some(PeerKind::Reports(Mirroring::Off)) => true,
         Some(PeerKind::Reports(Mirroring::GossipOnly)) => facts.shared.other_name() != StoreKind::Memberlist,
@@ -204,7 +202,7 @@ pub(super) fn mirroring_gate(facts: &Facts<'_>, live: &[Live<'_>], _: Now) -> Re
 
 pub(super) fn prefix_gate(facts: &Facts<'_>, _: Now) -> Option<Gate> {
     let prefix = facts.shared.config.shared_prefix.clone()?;
-    let store = facts.shared.primary_kind();
+    let store = facts.shared.primary_name();
     let state = match facts.unmirrored {
         None => Err(Objection::PrefixNotListed { store, prefix, error: None }),
         Some(Err(error)) => Err(Objection::PrefixNotListed { store, prefix, error: Some(error.clone()) }),
@@ -214,5 +212,5 @@ pub(super) fn prefix_gate(facts: &Facts<'_>, _: Now) -> Option<Gate> {
             None => Ok(format!("this node mirrors every key under {prefix:?}")),
         },
     };
-    facts.mirrors().then(|| facts.shared.gate(PREFIX, state))
+    facts.mirrors().then(|| Gate::new(PREFIX, state))
 }

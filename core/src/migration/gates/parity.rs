@@ -24,7 +24,7 @@ impl Parity {
         let error = sweep.error().filter(|_| state.is_ok() && sweep.findings().is_some_and(|last| last.has_values));
         let warning =
             error.map(|error| format!("the values were equal when last compared, but cannot be read now: {error}"));
-        Gate { warning: self.ownership_warning(shared, now).or(warning), ..shared.gate(PARITY, state) }
+        Gate { warning: self.ownership_warning(shared, now).or(warning), ..Gate::new(PARITY, state) }
     }
 
     fn state(&self, shared: &Shared, sweep: &Sweep, now: Now) -> Result<String, Objection> {
@@ -48,7 +48,7 @@ impl Parity {
             return self.would_move(shared, report, findings, now);
         }
         Err(Objection::Missing {
-            store: shared.other_kind(),
+            store: shared.other_name(),
             keys: report.only_primary.count,
             instances: report.rings.values().map(|ring| ring.only_primary.count + ring.differing.count).sum(),
             values: report.values.len(),
@@ -89,7 +89,7 @@ impl Parity {
             Some(since) if since >= shared.grace() => {
                 Err(Objection::OwnersDiffer { store, primary, since_ms: millis(since), moved_ppm })
             }
-            _ => Ok(format!("{} has all the data, {}", shared.config.names().of(store), would_move(moved_ppm))),
+            _ => Ok(format!("{store} has all the data, {}", would_move(moved_ppm))),
         }
     }
 

@@ -86,12 +86,12 @@ macro_rules! gates {
 gates! {
     MIRROR = "mirror", Stores(super::mirror_gate), &[Backfill, Flip, RequireParity, Soak, Rollback],
         "Both stores are written", "Turn mirroring on";
-    KEYS = "keys", Stores(|facts, _| Some(facts.shared.gate(KEYS, Err(facts.shared.keys_objection()?)))), &[Mirror, Backfill, Flip, RequireParity, Soak, Rollback],
+    KEYS = "keys", Stores(|facts, _| Some(Gate::new(KEYS, Err(facts.shared.keys_objection()?)))), &[Mirror, Backfill, Flip, RequireParity, Soak, Rollback],
         "The secondary accepts the name of every key", "Delete or rename the keys";
     SIZE = "size", Stores(|facts, _| facts.sizes.gate(SIZE, facts.shared)),
         &[Mirror, Backfill, Flip, RequireParity, Soak, Rollback], "Every value fits in the secondary",
         "Shrink or delete the values";
-    BACKFILL = "backfill", Writes(|facts, _| facts.shared.gate(BACKFILL, facts.backfill.gate(facts.shared))),
+    BACKFILL = "backfill", Writes(|facts, _| Gate::new(BACKFILL, facts.backfill.gate(facts.shared))),
         &[Backfill, Flip, RequireParity, Soak, Rollback], "Every key has been copied and verified",
         "Wait, or fix the reported error";
     OUTBOX = "outbox", Writes(super::outbox_gate), &[Backfill, Flip, RequireParity, Soak, Rollback],
@@ -102,7 +102,7 @@ gates! {
         "Both stores hold the same instances and values, and no key would change owners",
         "Wait for the comparison or the repair, or run `annulus migrate resolve`";
     // An old store that rejects writes is a reason to flip.
-    PRIMARY = "primary", Writes(|facts, now| facts.shared.gate(PRIMARY, facts.shared.primary_gate(now))), &[Soak],
+    PRIMARY = "primary", Writes(|facts, now| Gate::new(PRIMARY, facts.shared.primary_gate(now))), &[Soak],
         "The primary accepts this node's writes", "Check the store and its permissions";
     OBSERVER = "observer", Stores(super::observer_gate), &[],
         "The node is an observer. Other nodes do not have this gate", "None needed";

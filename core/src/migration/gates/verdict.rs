@@ -48,11 +48,7 @@ impl FlipVerdict {
             let is_outdated =
                 gate(MIRROR).is_some_and(|gate| gate.open) && gate(HEARTBEATS).and(gate(VERSIONS)).is_none();
             let outdated = is_outdated.then(|| {
-                Gate::new(
-                    VERSIONS,
-                    Err(Objection::OutdatedMembers { members: 1, such_as: (*node).to_owned() }),
-                    crate::kv::StoreNames::default(),
-                )
+                Gate::new(VERSIONS, Err(Objection::OutdatedMembers { members: 1, such_as: (*node).to_owned() }))
             });
             let blocking = gates.iter().chain(&outdated).filter(|gate| blocks_flip(gate));
             found.extend(blocking.map(|gate| Blocker::of_node(node, gate)));

@@ -388,7 +388,7 @@ impl Backfill {
     /// Evaluates the `backfill` gate.
     pub(crate) fn gate(&self, shared: &Shared) -> Result<String, Objection> {
         let status = self.status();
-        let store = shared.other_kind();
+        let store = shared.other_name();
         match (status.verified, status.running) {
             (true, _) => Ok(format!("{} verified in {store}", count(status.keys, "key"), store = shared.other_name())),
             (false, true) => {

@@ -181,7 +181,7 @@ impl Flip {
     pub(crate) fn status(&self, shared: &Shared, now: Now) -> Option<PendingFlip> {
         let pending = self.0.as_ref()?;
         Some(PendingFlip {
-            to: shared.config.kind(pending.to),
+            to: shared.config.name(pending.to),
             since_ms: millis(now.mono.saturating_duration_since(pending.since)),
             reason: pending
                 .reason

@@ -453,8 +453,8 @@ impl Absences {
             self.0.iter().filter(|(_, absence)| absence.side == shared.durable.primary && absence.blocks_flip());
         let names: BTreeSet<String> = blocking.map(|((_, id), _)| id.to_string()).collect();
         (!names.is_empty()).then(|| Objection::RemovalsPending {
-            store: shared.other_kind(),
-            primary: shared.primary_kind(),
+            store: shared.other_name(),
+            primary: shared.primary_name(),
             entries: names.len(),
             such_as: names.into_iter().take(MAX_LISTED_KEYS).collect::<Vec<_>>().join(", "),
         })

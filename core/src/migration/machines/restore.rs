@@ -503,8 +503,8 @@ impl Restore {
     /// Returns the blocker that keeps the `parity` gate closed during a restore.
     pub(crate) fn parity_objection(&self, shared: &Shared) -> Option<Objection> {
         let run = self.run.as_ref()?;
-        let store = shared.other_kind();
-        let primary = shared.primary_kind();
+        let store = shared.other_name();
+        let primary = shared.primary_name();
         let joined = run.joined;
         let keys = run.found.len();
         Some(Objection::RestoreRuns { store, primary, joined, keys, error: run.last_error.clone() })

@@ -376,8 +376,8 @@ impl Sweep {
     fn differing(&self, shared: &Shared, wanted: impl Fn(&Finding) -> bool, repairing: bool) -> Option<Objection> {
         let (keys, such_as) = summarize_names(self.findings()?.select(|one| !one.is_membership && wanted(one)))?;
         Some(Objection::ValuesDiffer {
-            store: shared.other_kind(),
-            primary: shared.primary_kind(),
+            store: shared.other_name(),
+            primary: shared.primary_name(),
             keys,
             such_as,
             repairing,

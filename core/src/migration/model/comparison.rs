@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::kv::StoreKind;
+use crate::kv::StoreName;
 use crate::ring::RingParity;
 use crate::ring::parity::{Ids, Sides};
 
@@ -14,9 +14,9 @@ pub struct ParityReport {
     /// The time of the comparison, in milliseconds since the Unix epoch.
     pub at_unix_ms: u64,
     /// The store that serves reads.
-    pub primary: StoreKind,
+    pub primary: StoreName,
     /// The store that receives mirrored writes.
-    pub secondary: StoreKind,
+    pub secondary: StoreName,
     /// Whether both stores were listed and read in full. If `false`, the secondary was compared with the rings that
     /// this node has seen, and the results for all other keys are from the last full comparison.
     pub thorough: bool,

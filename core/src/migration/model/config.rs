@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use self::limits::{KeyCheck, Sizer};
 use self::side::Side;
-use crate::kv::{StoreKind, StoreName, StoreNames};
+use crate::kv::StoreName;
 use crate::ring::RingOptions;
 
 /// Static settings of a multi store.
@@ -88,8 +88,8 @@ pub struct MultiConfig {
 impl Default for MultiConfig {
     fn default() -> Self {
         Self {
-            primary: StoreKind::Consul.into(),
-            secondary: StoreKind::Memberlist.into(),
+            primary: StoreName::CONSUL,
+            secondary: StoreName::MEMBERLIST,
             mirror_enabled: false,
             mirror_timeout: DEFAULT_MIRROR_TIMEOUT,
             request_rate: 0,
@@ -134,19 +134,7 @@ impl MultiConfig {
     /// Returns whether the store on `side` is gossip.
     #[must_use]
     pub fn is_gossip(&self, side: Side) -> bool {
-        self.name(side) == StoreKind::Memberlist
-    }
-
-    /// Returns the table that translates the `StoreKind`s in released types.
-    #[must_use]
-    pub fn names(&self) -> StoreNames {
-        StoreNames::new(&[self.primary, self.secondary])
-    }
-
-    /// Returns the `StoreKind` that released types hold for the store on `side`: a placeholder if the store is custom.
-    #[must_use]
-    pub fn kind(&self, side: Side) -> StoreKind {
-        self.names().reported_as(self.name(side)).unwrap_or(StoreKind::Multi)
+        self.name(side) == StoreName::MEMBERLIST
     }
 
     /// Returns the limit on background requests a second to the store on `side`, if it has one.
@@ -166,7 +154,7 @@ impl MultiConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RuntimeMulti {
     /// The store that is read, and written first.
-    pub primary: Option<StoreKind>,
+    pub primary: Option<StoreName>,
     /// Whether writes are mirrored to the secondary.
     pub mirror_enabled: Option<bool>,
 }

@@ -14,7 +14,7 @@ use super::record::RecordUpdate;
 use super::values::Overwrite;
 use super::view::View;
 use crate::kv::beacons::Arrival;
-use crate::kv::{Listing, StoreError, StoreKind, Value};
+use crate::kv::{Listing, StoreError, StoreName, Value};
 
 /// The ID of a user operation, chosen by the actor. It must never be reused, even after
 /// [`crate::migration::MultiCore::resume`], because writes from operations before the restart may still be in flight.
@@ -201,7 +201,7 @@ pub enum Input {
     /// The actor listed [`MultiConfig::shared_prefix`](crate::migration::MultiConfig::shared_prefix).
     Unmirrored {
         /// The store that was listed.
-        store: StoreKind,
+        store: StoreName,
         /// The keys that this node does not mirror, or the store's error.
         keys: Result<Vec<String>, String>,
     },

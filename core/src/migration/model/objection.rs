@@ -3,14 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::status::MAX_LISTED_KEYS;
-use crate::kv::{StoreKind, StoreNames};
+use crate::kv::StoreName;
 use crate::plural::{count, counted};
 use crate::wording::{and_more, percent, rounded_millis};
 
 /// The reason why a gate is closed or unknown: a blocker for the next migration step.
 ///
 /// In JSON, `code` holds the variant name in snake case, next to the variant's fields. `Display` gives the message.
-/// If the node has a custom store, use [`Objection::describe`], which translates the placeholders in the fields.
 ///
 /// Fields ending in `_ms` are milliseconds. `moved_ppm` is the share of the token space, in parts per million, whose
 /// first owner a flip would change. `such_as` lists the first few of the counted items.
@@ -22,19 +21,19 @@ pub enum Objection {
     /// Gate `mirror`: writes are not mirrored to the secondary store.
     MirrorOff,
     /// Gate `keys`: the secondary store cannot hold some key names.
-    UnfitKeys { store: StoreKind, keys: usize, such_as: String },
+    UnfitKeys { store: StoreName, keys: usize, such_as: String },
     /// Gate `size`: some values exceed the secondary store's size limit.
-    TooLarge { store: StoreKind, values: usize, such_as: String },
+    TooLarge { store: StoreName, values: usize, such_as: String },
     /// Gate `size`: the size check has not finished, or it failed.
-    SizesUnknown { store: StoreKind, error: Option<String> },
+    SizesUnknown { store: StoreName, error: Option<String> },
     /// Gate `backfill`: the backfill is still running.
-    BackfillRuns { store: StoreKind, done: usize, keys: usize, waits_for: Option<String> },
+    BackfillRuns { store: StoreName, done: usize, keys: usize, waits_for: Option<String> },
     /// Gate `backfill`: the backfill skipped oversized values.
-    BackfillLeftOut { store: StoreKind, keys: usize },
+    BackfillLeftOut { store: StoreName, keys: usize },
     /// Gate `backfill`: no verified backfill has completed.
     BackfillNotVerified,
     /// Gate `outbox`: writes have been queued for longer than the mirror timeout.
-    OutboxWaits { store: StoreKind, keys: usize, oldest_ms: u64 },
+    OutboxWaits { store: StoreName, keys: usize, oldest_ms: u64 },
     /// Gate `lag`: mirrored writes arrive too late.
     MirrorLags { lag_ms: u64, limit_ms: u64 },
     /// Gate `parity`: there is no recent comparison. `age_ms` is `None` if there is none at all.
@@ -42,19 +41,19 @@ pub enum Objection {
     /// Gate `parity`: some keys cannot be read.
     Unreadable { keys: usize, such_as: String },
     /// Gate `parity`: the secondary store is missing data. `dated_ahead` lists instances with future timestamps.
-    Missing { store: StoreKind, keys: usize, instances: usize, values: usize, moved_ppm: u32, dated_ahead: Vec<String> },
+    Missing { store: StoreName, keys: usize, instances: usize, values: usize, moved_ppm: u32, dated_ahead: Vec<String> },
     /// Gate `parity`: some keys exist only in the secondary store.
-    ExtraKeys { store: StoreKind, primary: StoreKind, keys: usize, such_as: String, moved_ppm: u32 },
+    ExtraKeys { store: StoreName, primary: StoreName, keys: usize, such_as: String, moved_ppm: u32 },
     /// Gate `parity`: some instances exist only in the secondary store.
-    ExtraInstances { store: StoreKind, primary: StoreKind, instances: usize, such_as: String, moved_ppm: u32 },
+    ExtraInstances { store: StoreName, primary: StoreName, instances: usize, such_as: String, moved_ppm: u32 },
     /// Gate `parity`: the primary store has removed or lost ring entries that a flip would bring back.
-    RemovalsPending { store: StoreKind, primary: StoreKind, entries: usize, such_as: String },
+    RemovalsPending { store: StoreName, primary: StoreName, entries: usize, such_as: String },
     /// Gate `parity`: the stores disagree about token ownership.
-    OwnersDiffer { store: StoreKind, primary: StoreKind, since_ms: u64, moved_ppm: u32 },
+    OwnersDiffer { store: StoreName, primary: StoreName, since_ms: u64, moved_ppm: u32 },
     /// Gate `parity`: a restore from the secondary store is in progress.
-    RestoreRuns { store: StoreKind, primary: StoreKind, joined: usize, keys: usize, error: Option<String> },
+    RestoreRuns { store: StoreName, primary: StoreName, joined: usize, keys: usize, error: Option<String> },
     /// Gate `primary`: the primary store rejects this node's ring writes.
-    WritesRefused { store: StoreKind, since_ms: u64, error: String },
+    WritesRefused { store: StoreName, since_ms: u64, error: String },
     /// Gate `members`: the size of the gossip cluster is not known yet.
     MembersUnknown,
     /// Gate `members`: some live instances are not gossip members.
@@ -64,25 +63,25 @@ pub enum Objection {
     /// Gate `versions`: some members run a version whose flip can bring back removed data.
     OutdatedMembers { members: usize, such_as: String },
     /// Gate `heartbeats`: the secondary store has tombstones for instances that the primary store still has.
-    RemovedInSecondary { store: StoreKind, instances: usize, such_as: String },
+    RemovedInSecondary { store: StoreName, instances: usize, such_as: String },
     /// Gate `heartbeats`, unknown: the primary store was wiped or restored, and has not regained all its ring entries.
-    PrimaryLostEntries { store: StoreKind },
+    PrimaryLostEntries { store: StoreName },
     /// Gate `heartbeats`, unknown: an observer sees no live instance in the primary store.
-    NoLiveInstances { store: StoreKind },
+    NoLiveInstances { store: StoreName },
     /// Gate `heartbeats`: the heartbeats of some live instances do not reach the secondary store.
-    HeartbeatsStalled { store: StoreKind, instances: usize, such_as: String },
+    HeartbeatsStalled { store: StoreName, instances: usize, such_as: String },
     /// Gate `heartbeats`, unknown: some live instances have not been seen writing to the secondary store yet.
-    HeartbeatsAwaited { store: StoreKind, instances: usize, such_as: String },
+    HeartbeatsAwaited { store: StoreName, instances: usize, such_as: String },
     /// Gate `heartbeats`: some instances recently wrote heartbeats only to the secondary store.
-    ForeignHeartbeats { store: StoreKind, instances: usize, such_as: String },
+    ForeignHeartbeats { store: StoreName, instances: usize, such_as: String },
     /// Gate `mirroring`: some live instances report that they do not write to the secondary store.
-    NotMirroring { store: StoreKind, instances: usize, such_as: String },
+    NotMirroring { store: StoreName, instances: usize, such_as: String },
     /// Gate `mirroring`, unknown: some live instances cannot report whether they mirror.
     MirroringUnknown { instances: usize, such_as: String },
     /// Gate `prefix`, unknown: the primary store has keys that this node neither mirrors nor compares.
-    UnmirroredKeys { store: StoreKind, keys: usize, such_as: String },
+    UnmirroredKeys { store: StoreName, keys: usize, such_as: String },
     /// Gate `prefix`, unknown: the listing has not finished, or it failed.
-    PrefixNotListed { store: StoreKind, prefix: String, error: Option<String> },
+    PrefixNotListed { store: StoreName, prefix: String, error: Option<String> },
     /// Gate `members`, reported only by earlier versions: the live members number less than 95 % of the largest ring's
     /// instances.
     FewMembers { members: usize, instances: usize },
@@ -113,7 +112,7 @@ pub enum Objection {
     /// Gate `versions`: the node runs a different major or minor version.
     OtherVersion { version: String, expected: String },
     /// Gate `parity`: application values differ. If `repairing` is set, the migration makes them equal by itself.
-    ValuesDiffer { store: StoreKind, primary: StoreKind, keys: usize, such_as: String, repairing: bool },
+    ValuesDiffer { store: StoreName, primary: StoreName, keys: usize, such_as: String, repairing: bool },
     /// Any gate: the condition is violated, and there are no figures to report.
     Violated { reason: String },
     /// Any gate, unknown: the condition could not be checked.
@@ -123,55 +122,40 @@ pub enum Objection {
     Unknown,
 }
 
-impl std::fmt::Display for Objection {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.describe(StoreNames::default()))
-    }
-}
-
 impl std::error::Error for Objection {}
 
-impl Objection {
-    /// Returns the message, given the store names of the node that reported the objection.
-    #[must_use]
-    pub fn describe(&self, names: StoreNames) -> String {
-        match self {
+impl std::fmt::Display for Objection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let message = match self {
             Self::MirrorOff => "mirroring is off".to_owned(),
             Self::UnfitKeys { store, keys, such_as } => format!(
                 "{store} cannot store {}: {such_as}; delete or rename {}",
                 count(keys, "key"),
-                if *keys == 1 { "it" } else { "them" },
-                store = names.of(*store)
+                if *keys == 1 { "it" } else { "them" }
             ),
             Self::TooLarge { store, values, such_as } => format!(
                 "{} too large for {store}: {such_as}; make {} smaller (fewer tokens or instances), or delete unused keys",
                 values_are(*values),
-                if *values == 1 { "it" } else { "them" },
-                store = names.of(*store)
+                if *values == 1 { "it" } else { "them" }
             ),
             Self::SizesUnknown { store, error } => format!(
                 "it is not known {}whether all values fit {store}{}",
                 if Option::is_none(error) { "yet " } else { "" },
-                prefixed(": ", error),
-                store = names.of(*store)
+                prefixed(": ", error)
             ),
             Self::BackfillRuns { store, done, keys, waits_for } => format!(
                 "the backfill of {store} is running: {done} of {} copied{}",
                 count(keys, "key"),
-                prefixed("; blocked by ", waits_for),
-                store = names.of(*store)
+                prefixed("; blocked by ", waits_for)
             ),
-            Self::BackfillLeftOut { store, keys } => format!(
-                "the backfill is not verified: {} too large for {store}",
-                counted(keys, "key is", "keys are"),
-                store = names.of(*store)
-            ),
+            Self::BackfillLeftOut { store, keys } => {
+                format!("the backfill is not verified: {} too large for {store}", counted(keys, "key is", "keys are"))
+            }
             Self::BackfillNotVerified => "the backfill is not verified".to_owned(),
             Self::OutboxWaits { store, keys, oldest_ms } => format!(
                 "{} queued for {store}, the oldest for {}",
                 counted(keys, "key is", "keys are"),
-                rounded_millis(*oldest_ms),
-                store = names.of(*store)
+                rounded_millis(*oldest_ms)
             ),
             Self::MirrorLags { lag_ms, limit_ms } => format!("the mirror lags by {lag_ms} ms (limit {limit_ms} ms)"),
             Self::NotCompared { age_ms, error } => format!(
@@ -194,16 +178,13 @@ impl Objection {
                 count(instances, "instance"),
                 count(values, "other value"),
                 would_move(*moved_ppm),
-                describe_future_dated(dated_ahead),
-                store = names.of(*store)
+                describe_future_dated(dated_ahead)
             ),
             Self::ExtraKeys { store, primary, keys, such_as, moved_ppm } => format!(
                 "{store} has {} that {primary} lacks ({such_as}): {}. If they belong to this cluster, keep or \
                  discard each with `annulus migrate resolve`, or copy all with `annulus migrate restore`",
                 count(keys, "key"),
-                would_move(*moved_ppm),
-                store = names.of(*store),
-                primary = names.of(*primary)
+                would_move(*moved_ppm)
             ),
             Self::ValuesDiffer { store, primary, keys, such_as, repairing } => format!(
                 "{} between {primary} and {store} ({such_as}). {}",
@@ -213,45 +194,34 @@ impl Objection {
                 } else {
                     "If every node mirrors, a store was restored or a change was not mirrored: decide with \
                      `annulus migrate resolve`"
-                },
-                store = names.of(*store),
-                primary = names.of(*primary)
+                }
             ),
             Self::ExtraInstances { store, primary, instances, such_as, moved_ppm } => format!(
                 "{store} has {} that {primary} lacks ({such_as}): a flip would give them a part of the \
                  ring, and {}. If they belong to another cluster, remove them from that store with `annulus ring forget`; \
                  otherwise copy them with `annulus migrate restore`",
                 count(instances, "instance"),
-                would_move(*moved_ppm),
-                store = names.of(*store),
-                primary = names.of(*primary)
+                would_move(*moved_ppm)
             ),
             Self::RemovalsPending { store, primary, entries, such_as } => format!(
                 "{primary} no longer has {such_as}{}, which a flip to {store} would bring back. This resolves itself: an entry \
                  returns with its next heartbeat, or is removed from {store} after a heartbeat timeout without one",
-                and_more(entries.saturating_sub(MAX_LISTED_KEYS)),
-                store = names.of(*store),
-                primary = names.of(*primary)
+                and_more(entries.saturating_sub(MAX_LISTED_KEYS))
             ),
             Self::OwnersDiffer { store, primary, since_ms, moved_ppm } => format!(
                 "{store} and {primary} have disagreed on owners for {}: {}",
                 rounded_millis(*since_ms),
-                would_move(*moved_ppm),
-                store = names.of(*store),
-                primary = names.of(*primary)
+                would_move(*moved_ppm)
             ),
             Self::RestoreRuns { store, primary, joined, keys, error } => format!(
                 "restoring from {store} into {primary}: {joined} of {} copied{}",
                 count(keys, "key"),
-                prefixed(": ", error),
-                store = names.of(*store),
-                primary = names.of(*primary)
+                prefixed(": ", error)
             ),
             Self::WritesRefused { store, since_ms, error } => format!(
                 "this node's ring writes to {store} have been failing for {}: {error}. This gate does not block a flip, but \
                  a rollback to {store} would not be possible",
-                rounded_millis(*since_ms),
-                store = names.of(*store)
+                rounded_millis(*since_ms)
             ),
             Self::MembersUnknown => "the gossip members are not known yet".to_owned(),
             Self::NotMembers { instances, such_as } => format!(
@@ -271,37 +241,27 @@ impl Objection {
             Self::RemovedInSecondary { store, instances, such_as } => format!(
                 "{} marked as LEFT in {store}, so a flip would remove {}: {such_as}",
                 counted(instances, "instance is", "instances are"),
-                if *instances == 1 { "it" } else { "them" },
-                store = names.of(*store)
+                if *instances == 1 { "it" } else { "them" }
             ),
-            Self::NoLiveInstances { store } => format!(
-                "this observer sees no live instance in {store}; check kv.prefix and the rings' keys",
-                store = names.of(*store)
-            ),
+            Self::NoLiveInstances { store } => {
+                format!("this observer sees no live instance in {store}; check kv.prefix and the rings' keys")
+            }
             Self::PrimaryLostEntries { store } => format!(
                 "{store} was wiped or restored, and this node still shows ring entries that it lost. They return with their \
-                 next heartbeat, or expire after left_ingesters_timeout",
-                store = names.of(*store)
+                 next heartbeat, or expire after left_ingesters_timeout"
             ),
-            Self::HeartbeatsStalled { store, instances, such_as } => format!(
-                "the heartbeats of {} do not reach {store}: {such_as}",
-                count(instances, "live instance"),
-                store = names.of(*store)
-            ),
-            Self::HeartbeatsAwaited { store, instances, such_as } => format!(
-                "waiting for {} to write heartbeats to {store}: {such_as}",
-                count(instances, "live instance"),
-                store = names.of(*store)
-            ),
-            Self::ForeignHeartbeats { store, instances, such_as } => format!(
-                "{} recently wrote heartbeats only to {store}: {such_as}",
-                count(instances, "instance"),
-                store = names.of(*store)
-            ),
+            Self::HeartbeatsStalled { store, instances, such_as } => {
+                format!("the heartbeats of {} do not reach {store}: {such_as}", count(instances, "live instance"))
+            }
+            Self::HeartbeatsAwaited { store, instances, such_as } => {
+                format!("waiting for {} to write heartbeats to {store}: {such_as}", count(instances, "live instance"))
+            }
+            Self::ForeignHeartbeats { store, instances, such_as } => {
+                format!("{} recently wrote heartbeats only to {store}: {such_as}", count(instances, "instance"))
+            }
             Self::NotMirroring { store, instances, such_as } => format!(
                 "{} not mirror to {store}: {such_as}",
-                counted(instances, "live instance reports that it does", "live instances report that they do"),
-                store = names.of(*store)
+                counted(instances, "live instance reports that it does", "live instances report that they do")
             ),
             Self::MirroringUnknown { instances, such_as } => format!(
                 "{}: {such_as}. Check their runtime configuration, then use --override mirroring=REASON",
@@ -314,14 +274,11 @@ impl Objection {
             Self::UnmirroredKeys { store, keys, such_as } => format!(
                 "{store} has {} that this node neither mirrors nor compares: {such_as}. Check that they are unused or \
                  mirrored by their writers, then use --override prefix=REASON",
-                count(keys, "key"),
-                store = names.of(*store)
+                count(keys, "key")
             ),
-            Self::PrefixNotListed { store, prefix, error } => format!(
-                "the keys under {prefix:?} in {store} have not been listed yet{}",
-                prefixed(": ", error),
-                store = names.of(*store)
-            ),
+            Self::PrefixNotListed { store, prefix, error } => {
+                format!("the keys under {prefix:?} in {store} have not been listed yet{}", prefixed(": ", error))
+            }
             Self::FewMembers { members, instances } => {
                 format!("only {} for {}", count(members, "member"), count(instances, "instance"))
             }
@@ -370,9 +327,12 @@ impl Objection {
                 format!("it runs {version}, but the queried node runs {expected}: finish the upgrade first")
             }
             Self::Unknown => "unknown reason, reported by a newer version".to_owned(),
-        }
+        };
+        f.write_str(&message)
     }
+}
 
+impl Objection {
     /// Returns `true` if the condition could not be checked, and `false` if it is known to be violated.
     #[must_use]
     pub const fn is_unknown(&self) -> bool {

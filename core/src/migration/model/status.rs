@@ -8,20 +8,18 @@ use serde::{Deserialize, Serialize};
 
 use super::objection::Objection;
 use super::view::Phase;
-use crate::kv::{StoreKind, StoreNames};
+use crate::kv::StoreName;
 use crate::wording::list;
 
 /// A snapshot of a multi store's state. Durations are in milliseconds.
-///
-/// A custom store appears as a placeholder, which the node's [`StoreNames`] translate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MigrationStatus {
     /// The current phase.
     pub phase: Phase,
     /// The store that serves reads.
-    pub primary: StoreKind,
+    pub primary: StoreName,
     /// The store that receives mirrored writes.
-    pub secondary: StoreKind,
+    pub secondary: StoreName,
     /// Whether writes go to both stores.
     pub mirror_enabled: bool,
     /// The number of flips since this multi store started.
@@ -102,7 +100,7 @@ pub struct BackfillStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingFlip {
     /// The store that should become primary.
-    pub to: StoreKind,
+    pub to: StoreName,
     /// How long the flip has been pending, in milliseconds.
     pub since_ms: u64,
     /// Why the flip has not completed.
@@ -185,7 +183,7 @@ impl std::fmt::Display for GateState {
 }
 
 // Serialises the gate with the extra field `state`. The serde attributes of the other fields must match those on
-// `Gate`, which define the released JSON format.
+// `Gate`, which read it back.
 impl Serialize for Gate {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
@@ -244,10 +242,10 @@ impl Gate {
     }
 
     /// Creates an open gate from `Ok(description)` or a closed one from `Err(objection)`.
-    pub(crate) fn new(name: impl Into<Cow<'static, str>>, state: Result<String, Objection>, names: StoreNames) -> Self {
+    pub(crate) fn new(name: impl Into<Cow<'static, str>>, state: Result<String, Objection>) -> Self {
         let (reason, objection) = match state {
             Ok(reason) => (reason, None),
-            Err(objection) => (objection.describe(names), Some(objection)),
+            Err(objection) => (objection.to_string(), Some(objection)),
         };
         Self { name: name.into(), open: objection.is_none(), reason, objection, warning: None }
     }

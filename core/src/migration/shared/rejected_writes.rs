@@ -45,7 +45,7 @@ impl Shared {
 
     /// Evaluates the `primary` gate.
     pub(crate) fn primary_gate(&self, now: Now) -> Result<String, Objection> {
-        let store = self.config.kind(self.durable.primary);
+        let store = self.config.name(self.durable.primary);
         match self.refused(now) {
             None => Ok(format!("{store} accepts writes", store = self.primary_name())),
             Some(refused) => {

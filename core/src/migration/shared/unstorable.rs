@@ -79,7 +79,7 @@ impl Shared {
     pub(crate) fn describe_unstorable(&self, side: Side) -> Option<String> {
         let is_used = |key: &str| self.is_membership(key) || self.durable.unstorable_in_use.contains_key(key);
         let found = self.unstorable[side.index()].iter().filter(|(key, _)| is_used(key));
-        self.unstorable_objection(side, found.collect()).map(|objection| objection.describe(self.config.names()))
+        self.unstorable_objection(side, found.collect()).map(|objection| objection.to_string())
     }
 
     /// Returns the objection of the `keys` gate, which exists only while it is closed.
@@ -93,7 +93,7 @@ impl Shared {
             return None;
         }
         let such_as = list(found.iter().map(|(key, reason)| format!("{key:?} ({reason})")), MAX_LISTED_KEYS);
-        let store = self.config.kind(side);
+        let store = self.config.name(side);
         Some(Objection::UnfitKeys { store, keys: found.len(), such_as })
     }
 }

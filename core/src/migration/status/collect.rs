@@ -22,8 +22,8 @@ impl Facts<'_> {
         let totals = &shared.durable.totals;
         MigrationStatus {
             phase: view.phase,
-            primary: shared.primary_kind(),
-            secondary: shared.other_kind(),
+            primary: shared.primary_name(),
+            secondary: shared.other_name(),
             mirror_enabled: view.mirror_enabled,
             generation: view.generation,
             outbox_len: durable.outbox_len(),

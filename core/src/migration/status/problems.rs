@@ -51,11 +51,7 @@ impl Facts<'_> {
     }
 
     fn values_differ(&self) -> Option<MigrationProblem> {
-        let text = self
-            .sweep
-            .undecided(self.shared)
-            .filter(|_| !self.restore.is_running())?
-            .describe(self.shared.config.names());
+        let text = self.sweep.undecided(self.shared).filter(|_| !self.restore.is_running())?.to_string();
         Some(MigrationProblem {
             code: MigrationFault::ValuesDiffer,
             subject: self.shared.other_name().to_string(),
@@ -117,8 +113,8 @@ impl Facts<'_> {
                 waits.as_secs()
             )
         });
-        let unstorable = shared.keys_objection().map(|objection| objection.describe(shared.config.names()));
-        let too_large = self.sizes.too_large_for(shared).map(|objection| objection.describe(shared.config.names()));
+        let unstorable = shared.keys_objection().map(|objection| objection.to_string());
+        let too_large = self.sizes.too_large_for(shared).map(|objection| objection.to_string());
         let lacks: Vec<_> = [waiting, too_large, unstorable].into_iter().flatten().collect();
         if lacks.is_empty() {
             return None;

@@ -7,7 +7,7 @@ use super::rules::Harness;
 use super::stores::Stores;
 use super::world::{mirror, secs};
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind, Value};
+use crate::kv::{StoreError, StoreName, Value};
 use crate::migration::model::missing::missing;
 use crate::ring::Desc;
 
@@ -113,7 +113,7 @@ fn write_acknowledged_but_not_stored_is_resent_with_backoff() {
 fn left_instances_dropped_by_the_old_store_do_not_block_rollback() {
     let (mut bench, mut stores) = mirroring(false);
     stores.drops_tombstones = Some(Side::A);
-    bench.runtime(super::world::to(StoreKind::Memberlist));
+    bench.runtime(super::world::to(StoreName::MEMBERLIST));
     stores.work(&mut bench);
     assert_eq!(bench.view().primary, Side::B);
     let now = bench.now;
@@ -173,7 +173,7 @@ fn undecodable_key_is_reported_and_does_not_block_other_keys() {
                 }
                 // The secondary is down at first.
                 Task::Get { .. } if side == Side::B && second < 60 => {
-                    Err(StoreError::Unavailable { store: StoreKind::Memberlist, reason: "down".into() })
+                    Err(StoreError::Unavailable { store: StoreName::MEMBERLIST, reason: "down".into() })
                 }
                 Task::Get { .. } => Ok(TaskResult::Value(Some(live("n", 1)))),
                 other => panic!("{other:?}"),
@@ -210,7 +210,7 @@ fn key_that_times_out_does_not_block_other_keys() {
                 Task::List { .. } => Ok(TaskResult::Keys(vec!["a".into(), "b".into(), "c".into()])),
                 // Reads of every key time out for the first ten seconds. Reads of `a` always do.
                 Task::Get { key } if &*key == "a" || second < 10 => {
-                    Err(StoreError::Timeout { store: StoreKind::Consul, after: secs(2) })
+                    Err(StoreError::Timeout { store: StoreName::CONSUL, after: secs(2) })
                 }
                 _ => Ok(TaskResult::Value(Some(live("n", 1)))),
             };

@@ -13,7 +13,7 @@ use super::rules::Harness;
 use super::stores::{Stores, unavailable};
 use super::world::{millis, mirror, secs, to};
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind};
+use crate::kv::{StoreError, StoreName};
 use crate::test_support::seeds::{assert_total, seeds};
 
 const NODES: usize = 4;
@@ -60,8 +60,8 @@ impl Simulation {
     fn new(seed: u64, creates: bool) -> Self {
         let start = Now::read();
         let config = |n| MultiConfig {
-            primary: StoreKind::Consul.into(),
-            secondary: StoreKind::Etcd.into(),
+            primary: StoreName::CONSUL,
+            secondary: StoreName::ETCD,
             mirror_enabled: true,
             seed: seed.wrapping_add(n),
             ..MultiConfig::default()
@@ -172,7 +172,7 @@ impl Simulation {
     }
 
     fn check_available(&self, side: Side) -> Result<(), StoreError> {
-        let store = if side == Side::A { StoreKind::Consul } else { StoreKind::Etcd };
+        let store = if side == Side::A { StoreName::CONSUL } else { StoreName::ETCD };
         if self.up[side.index()] { Ok(()) } else { Err(unavailable(store)) }
     }
 
@@ -185,7 +185,7 @@ impl Simulation {
             }
             if self.rng.random_bool(0.3) {
                 self.lost.insert(id);
-                return Err(StoreError::Timeout { store: StoreKind::Consul, after: secs(2) });
+                return Err(StoreError::Timeout { store: StoreName::CONSUL, after: secs(2) });
             }
             return Ok(OpEffect::Deleted);
         }
@@ -230,7 +230,7 @@ impl Simulation {
         self.run_until(begin + secs(60));
     }
 
-    fn flip(&mut self, primary: StoreKind) {
+    fn flip(&mut self, primary: StoreName) {
         let begin = self.at;
         for n in 0..NODES {
             let at = begin + millis(self.rng.random_range(0..20_000));
@@ -257,9 +257,9 @@ impl Simulation {
     fn migrate_and_roll_back(seed: u64, creates: bool) -> Self {
         let mut moves = Self::new(seed, creates);
         moves.life(0, Side::A);
-        moves.flip(StoreKind::Etcd);
+        moves.flip(StoreName::ETCD);
         moves.life(1, Side::B);
-        moves.flip(StoreKind::Consul);
+        moves.flip(StoreName::CONSUL);
         moves.life(2, Side::A);
         moves.run_until(moves.at + secs(180));
         assert!(moves.unanswered.is_empty(), "seed {seed}: an operation hangs");
@@ -305,7 +305,7 @@ fn mirror_write_for_a_key_absent_from_both_stores_is_dropped_and_reported() {
 fn key_only_in_the_new_primary_is_copied_back_only_if_it_persists() {
     let mut bench = Harness::new();
     bench.runtime(mirror(true));
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     assert_eq!(bench.view().primary, Side::B);
     let (list, ..) = bench.tasks().pop().unwrap();
     bench.task_done(list, Ok(TaskResult::Keys(vec!["ring".into()])));
@@ -330,7 +330,7 @@ fn key_only_in_the_new_primary_is_copied_back_only_if_it_persists() {
 fn settling() -> Harness {
     let mut bench = Harness::new();
     bench.runtime(mirror(true));
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     answer(&mut bench);
     bench
 }

@@ -6,7 +6,7 @@ use super::rules::Harness;
 use super::stores::Stores;
 use super::world::{mirror, secs, to};
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind, Value};
+use crate::kv::{StoreError, StoreName, Value};
 use crate::migration::MigrationFault;
 use crate::ring::{Desc, Instance, InstanceState};
 use crate::swim::Mirroring;
@@ -69,7 +69,7 @@ impl Scenario {
         while let Some((id, side, request)) = tasks.pop() {
             let result = match side {
                 Side::A => Ok(self.stores.answer(side, &request, self.bench.now)),
-                Side::B => Err(StoreError::Unavailable { store: StoreKind::Etcd, reason: "down".into() }),
+                Side::B => Err(StoreError::Unavailable { store: StoreName::ETCD, reason: "down".into() }),
             };
             self.bench.task_done(id, result);
             tasks.extend(self.bench.out.iter().filter_map(task));
@@ -202,7 +202,7 @@ fn unmirrored_keys_are_unknown_and_an_outage_keeps_the_last_listing() {
     let mut scenario = Scenario::new(MultiConfig { shared_prefix: Some(String::new()), ..MultiConfig::default() });
     scenario.run(5);
     assert_eq!(scenario.blocking(), "prefix unknown");
-    let store = StoreKind::Consul;
+    let store = StoreName::CONSUL;
     scenario.input(Input::Unmirrored { store, keys: Ok(vec!["distributor".into()]) });
     assert_eq!(scenario.blocking(), "prefix unknown");
     assert!(scenario.reason("prefix").contains(": distributor."));
@@ -217,7 +217,7 @@ fn require_parity_waits_for_heartbeats_but_not_for_gates_that_need_an_override()
     let mut scenario = Scenario::new(config);
     scenario.set_kind_of_c(Some(PeerKind::Foreign));
     scenario.writers[1].pop();
-    scenario.input(Input::RuntimeLoaded(to(StoreKind::Memberlist)));
+    scenario.input(Input::RuntimeLoaded(to(StoreName::MEMBERLIST)));
     scenario.run(60);
     assert_eq!(scenario.bench.view().primary, Side::A);
     scenario.writers[1].push("c");
@@ -229,7 +229,7 @@ fn require_parity_waits_for_heartbeats_but_not_for_gates_that_need_an_override()
 
 #[test]
 fn without_gossip_heartbeats_are_the_only_evidence() {
-    let mut scenario = Scenario::new(MultiConfig { secondary: StoreKind::Etcd.into(), ..MultiConfig::default() });
+    let mut scenario = Scenario::new(MultiConfig { secondary: StoreName::ETCD, ..MultiConfig::default() });
     scenario.input(Input::Members(Vec::new()));
     assert_eq!(scenario.blocking(), "heartbeats unknown");
     scenario.run(15);
@@ -239,12 +239,8 @@ fn without_gossip_heartbeats_are_the_only_evidence() {
 /// Returns a migration to etcd after 15 s, in which periodic comparisons are too rare to matter.
 fn between_servers() -> Scenario {
     let rings = [("ring".to_owned(), crate::ring::RingOptions::default())].into();
-    let config = MultiConfig {
-        secondary: StoreKind::Etcd.into(),
-        rings,
-        parity_period: secs(100_000),
-        ..MultiConfig::default()
-    };
+    let config =
+        MultiConfig { secondary: StoreName::ETCD, rings, parity_period: secs(100_000), ..MultiConfig::default() };
     let mut scenario = Scenario::new(config);
     scenario.run(15);
     scenario
@@ -301,7 +297,7 @@ fn a_foreign_instance_blocks_steadily_although_it_is_usually_marked_as_left() {
 
 #[test]
 fn a_foreign_instance_expires_while_the_secondary_is_down() {
-    let mut scenario = Scenario::new(MultiConfig { secondary: StoreKind::Etcd.into(), ..MultiConfig::default() });
+    let mut scenario = Scenario::new(MultiConfig { secondary: StoreName::ETCD, ..MultiConfig::default() });
     let is_reported = |scenario: &Scenario| {
         scenario.bench.core.problems(scenario.bench.now).iter().any(|one| one.code == MigrationFault::ForeignInstances)
     };

@@ -7,7 +7,7 @@ use super::super::*;
 use super::map::Map;
 use super::scenarios::{STATIC, fleet};
 use super::world::{Fault, RING, UserOp, World, millis, mirror, secs, to};
-use crate::kv::StoreKind::{Consul, Memberlist};
+use crate::kv::StoreName;
 use crate::test_support::seeds::{assert_total, repetitions, seeds};
 
 /// Fails with the seed and the first violations.
@@ -28,7 +28,7 @@ pub(super) fn migration(seed: u64, fault: Fault) -> World {
         world.plan(at, move |world| world.runtime(n, mirror(true)));
         let late = if skew == 0 { 0 } else { world.rng.random_range(0..=skew * 1000) };
         let at = secs(flip_from) + millis(late);
-        let runtime = RuntimeMulti { primary: Some(Memberlist), mirror_enabled: Some(true) };
+        let runtime = RuntimeMulti { primary: Some(StoreName::MEMBERLIST), mirror_enabled: Some(true) };
         world.plan(at, move |world| world.runtime(n, runtime));
     }
     let end = flip_from + skew + 40;
@@ -64,8 +64,8 @@ pub(super) fn migration(seed: u64, fault: Fault) -> World {
     });
     if seed.is_multiple_of(5) {
         let half = secs(flip_from) + secs(skew) / 2 + secs(1);
-        world.plan(half, |world| world.runtime_all(to(Consul)));
-        world.plan(secs(end - 20), |world| world.runtime_all(to(Consul)));
+        world.plan(half, |world| world.runtime_all(to(StoreName::CONSUL)));
+        world.plan(secs(end - 20), |world| world.runtime_all(to(StoreName::CONSUL)));
     }
     world.run_until(secs(end));
     world.settle(true);
@@ -107,7 +107,7 @@ pub(super) fn plain_swap(seed: u64, fault: Fault) -> World {
     let skew = [0, 10, 100, 600][(seed % 4) as usize];
     for n in 0..4 {
         let at = secs(30) + millis(if skew == 0 { 0 } else { world.rng.random_range(0..=skew * 1000) });
-        world.plan(at, move |world| world.runtime(n, to(Memberlist)));
+        world.plan(at, move |world| world.runtime(n, to(StoreName::MEMBERLIST)));
     }
     if seed.is_multiple_of(3) {
         world.plan(secs(32), |world| world.nodes[2].replica.down = true);
@@ -178,11 +178,14 @@ fn flip_to_a_dead_store_stays_pending_with_a_reason_and_keeps_serving() {
         world.late_permille = 0;
         world.run_until(secs(20));
         world.nodes[1].replica.down = true;
-        world.runtime_all(to(Memberlist));
+        world.runtime_all(to(StoreName::MEMBERLIST));
         world.run_until(secs(80));
         let status = world.nodes[1].core.status(world.now());
         let pending = status.pending_flip.unwrap();
-        assert_eq!((status.phase, status.primary, pending.to), (Phase::Flipping, Consul, Memberlist));
+        assert_eq!(
+            (status.phase, status.primary, pending.to),
+            (Phase::Flipping, StoreName::CONSUL, StoreName::MEMBERLIST)
+        );
         assert!(pending.reason.contains("not available") && pending.since_ms >= 59_000, "{pending:?}");
         assert_eq!(world.nodes[1].failed, 0);
         assert_eq!(world.nodes[0].core.view().primary, Side::B);
@@ -197,10 +200,10 @@ fn migration_survives_actor_crashes_in_every_phase() {
     for seed in seeds(0..12) {
         let mut world = fleet(seed, 4, Fault::None);
         world.plan(secs(20), |world| world.runtime_all(mirror(true)));
-        world.plan(secs(40), |world| world.runtime_all(to(Memberlist)));
+        world.plan(secs(40), |world| world.runtime_all(to(StoreName::MEMBERLIST)));
         world.plan(secs(60), |world| world.runtime_all(mirror(false)));
         world.plan(secs(65), |world| world.runtime_all(mirror(true)));
-        world.plan(secs(80), |world| world.runtime_all(to(Consul)));
+        world.plan(secs(80), |world| world.runtime_all(to(StoreName::CONSUL)));
         for second in [10, 20, 21, 30, 40, 41, 50, 60, 62, 65, 70, 80, 81, 90] {
             for n in 0..4 {
                 let at = secs(second) + millis(world.rng.random_range(0..40));
@@ -235,7 +238,7 @@ fn a_deletion_is_mirrored() {
             node.replica.down = false;
         }
         world.run_until(secs(80));
-        world.runtime_all(to(Memberlist));
+        world.runtime_all(to(StoreName::MEMBERLIST));
         world.settle(true);
         assert_clean(&world, "deletion", seed);
         for n in 0..4 {
@@ -250,7 +253,7 @@ fn a_node_that_starts_late_waits_for_the_runtime_configuration() {
     for seed in seeds(0..10) {
         let mut world = fleet(seed, 3, Fault::None);
         world.plan(secs(15), |world| world.runtime_all(mirror(true)));
-        world.plan(secs(30), |world| world.runtime_all(to(Memberlist)));
+        world.plan(secs(30), |world| world.runtime_all(to(StoreName::MEMBERLIST)));
         world.run_until(secs(50));
         let config = MultiConfig { wait_for_runtime: true, seed, ..MultiConfig::default() };
         let late = world.join_fleet(config);
@@ -259,7 +262,7 @@ fn a_node_that_starts_late_waits_for_the_runtime_configuration() {
         world.run_until(secs(55));
         assert_eq!(world.nodes[late].core.status(world.now()).in_flight, 1, "held, not failed");
         assert!(!world.consul.keys[RING].0.contains_key("late"), "it wrote to the wrong primary");
-        let runtime = RuntimeMulti { primary: Some(Memberlist), mirror_enabled: Some(true) };
+        let runtime = RuntimeMulti { primary: Some(StoreName::MEMBERLIST), mirror_enabled: Some(true) };
         world.runtime(late, runtime);
         world.run_until(secs(56));
         assert_eq!((world.nodes[late].acked, world.nodes[late].core.view().primary), (1, Side::B));

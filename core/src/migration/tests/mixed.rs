@@ -35,7 +35,7 @@ use self::process::{Kind, Node, Process, Spec};
 use super::stores::{Central, Keys, Replica, read};
 use super::world::{RING, Stats, millis, secs};
 use crate::clock::Now;
-use crate::kv::StoreKind;
+use crate::kv::StoreName;
 use crate::migration::{RuntimeMulti, Side};
 use crate::ring::{Desc, InstanceState};
 use crate::test_support::seeds::{repetitions, replayed, seeds};
@@ -61,7 +61,7 @@ struct Fleet {
     serial: u64,
     nodes: Vec<Node>,
     central: Central<Desc>,
-    central_kind: StoreKind,
+    central_kind: StoreName,
     /// Whether some responses of the central store are late or stale.
     central_slow: bool,
     /// The instances that a wipe or restore removed, changed or brought back, in the store or as a watch saw it.
@@ -108,7 +108,7 @@ fn differences<T: PartialEq + std::fmt::Debug>(
 impl Fleet {
     fn new(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let kind = if rng.random_bool(0.5) { StoreKind::Consul } else { StoreKind::Etcd };
+        let kind = if rng.random_bool(0.5) { StoreName::CONSUL } else { StoreName::ETCD };
         Self {
             seed,
             keep_tombstones: rng.random_bool(0.7),
@@ -238,7 +238,7 @@ impl Fleet {
 
     /// Changes the runtime file. Each running node reloads it within `skew` milliseconds.
     fn set_file(&mut self, primary: Side, mirror: bool, skew: u64) {
-        let kind = if primary == Side::A { self.central_kind } else { StoreKind::Memberlist };
+        let kind = if primary == Side::A { self.central_kind } else { StoreName::MEMBERLIST };
         self.file = RuntimeMulti { primary: Some(kind), mirror_enabled: Some(mirror) };
         let action = match (primary, mirror) {
             (Side::A, false) => "runtime file: central store",

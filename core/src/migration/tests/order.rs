@@ -14,7 +14,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 
 use self::fleet::{Change, Fleet};
-use crate::kv::StoreKind;
+use crate::kv::StoreName;
 use crate::migration::order::OrderRule;
 use crate::test_support::seeds::{repetitions, replayed, seeds};
 
@@ -25,7 +25,7 @@ const CHANGES: u8 = 8;
 const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(11)];
 
 /// Returns a description of the first copy that lacks the last change of an entry, or has outlived the last delete.
-fn run(seed: u64, second: StoreKind, without: Option<OrderRule>) -> Result<(), String> {
+fn run(seed: u64, second: StoreName, without: Option<OrderRule>) -> Result<(), String> {
     let mut fleet = Fleet::new(seed, second, without);
     let mut expected = BTreeMap::new();
     let mut is_deleted = true;
@@ -67,7 +67,7 @@ fn run(seed: u64, second: StoreKind, without: Option<OrderRule>) -> Result<(), S
 #[test]
 fn the_later_of_two_plain_changes_wins_in_both_stores() {
     for seed in seeds(0..repetitions(60, 100_000)) {
-        for second in [StoreKind::Memberlist, StoreKind::Etcd] {
+        for second in [StoreName::MEMBERLIST, StoreName::ETCD] {
             run(seed, second, None).unwrap_or_else(|fault| panic!("with {second}, {fault}"));
         }
     }
@@ -75,24 +75,24 @@ fn the_later_of_two_plain_changes_wins_in_both_stores() {
 
 #[test]
 fn a_removal_wins_although_gossip_brings_it_before_the_report_of_the_flip() {
-    run(672, StoreKind::Memberlist, None).unwrap();
+    run(672, StoreName::MEMBERLIST, None).unwrap();
 }
 
 #[test]
 fn a_slow_update_of_the_record_does_not_hide_a_later_flip() {
-    run(5715, StoreKind::Etcd, None).unwrap();
+    run(5715, StoreName::ETCD, None).unwrap();
 }
 
 #[test]
 fn each_rule_is_needed() {
     let rules = [
-        (OrderRule::MirrorAbsent, StoreKind::Memberlist),
-        (OrderRule::MirrorAbsent, StoreKind::Etcd),
-        (OrderRule::OriginalTime, StoreKind::Memberlist),
-        (OrderRule::OriginalTime, StoreKind::Etcd),
-        (OrderRule::WriterRetracts, StoreKind::Memberlist),
-        (OrderRule::WriterRetracts, StoreKind::Etcd),
-        (OrderRule::RemoverRetracts, StoreKind::Etcd),
+        (OrderRule::MirrorAbsent, StoreName::MEMBERLIST),
+        (OrderRule::MirrorAbsent, StoreName::ETCD),
+        (OrderRule::OriginalTime, StoreName::MEMBERLIST),
+        (OrderRule::OriginalTime, StoreName::ETCD),
+        (OrderRule::WriterRetracts, StoreName::MEMBERLIST),
+        (OrderRule::WriterRetracts, StoreName::ETCD),
+        (OrderRule::RemoverRetracts, StoreName::ETCD),
     ];
     for (rule, second) in rules.into_iter().filter(|_| replayed().is_none()) {
         assert!((0..2000).any(|seed| run(seed, second, Some(rule)).is_err()), "{rule:?} is not needed with {second}");

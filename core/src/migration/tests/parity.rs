@@ -8,7 +8,7 @@ use super::map::Map;
 use super::rules::Harness;
 use super::stores::Stores;
 use super::world::{mirror, secs, to};
-use crate::kv::{StoreError, StoreKind, Value};
+use crate::kv::{StoreError, StoreName, Value};
 use crate::migration::MigrationFault;
 use crate::ring::{Desc, Instance};
 
@@ -103,7 +103,7 @@ fn store_read_error_is_returned_to_the_parity_requester() {
             bench.wait(secs(2));
         }
         for (id, ..) in bench.tasks() {
-            bench.task_done(id, Err(StoreError::unavailable(StoreKind::Consul, "down")));
+            bench.task_done(id, Err(StoreError::unavailable(StoreName::CONSUL, "down")));
         }
     }
     assert!(bench.out.iter().any(|output| matches!(output, Output::Parity { ids, result: Err(_) } if *ids == [1])));
@@ -227,7 +227,7 @@ fn key_deleted_by_another_node_blocks_neither_gates_nor_the_flip() {
     stores.sides.iter_mut().for_each(|store| drop(store.remove("map")));
     compare_until_settled(&mut bench, &mut stores);
     assert!(closed(&bench).is_empty(), "{:?}", bench.core.gates(bench.now));
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     stores.work(&mut bench);
     assert_eq!(bench.view().primary, Side::B);
     assert!(!stores[Side::B].contains_key("map"));

@@ -8,7 +8,7 @@ use super::rules::Harness;
 use super::stores::Stores;
 use super::world::{mirror, secs, to};
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind, Value};
+use crate::kv::{StoreError, StoreName, Value};
 use crate::migration::MigrationFault;
 
 fn once() -> Value {
@@ -97,7 +97,7 @@ fn deleted_key_is_not_reported_as_lost() {
 
 /// Completes tasks as if the credentials for the store `refuses` were read-only.
 fn refusing(bench: &mut Harness, stores: &mut Stores, refuses: Side) {
-    let store = bench.core.shared.config.kind(refuses);
+    let store = bench.core.shared.config.name(refuses);
     let mut tasks = bench.tasks();
     while let Some((id, side, asked)) = tasks.pop() {
         let result = match &asked {
@@ -117,7 +117,7 @@ fn refusing(bench: &mut Harness, stores: &mut Stores, refuses: Side) {
 #[test]
 fn failing_mirror_is_reported_with_its_error_until_it_catches_up() {
     let (mut bench, mut stores) = mirroring(false);
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     stores.work(&mut bench);
     bench.wait(secs(40));
     stores.work(&mut bench);
@@ -165,7 +165,7 @@ fn started_without_mirror(in_gossip: &[&str]) -> (Harness, Stores) {
     for key in in_gossip {
         stores.put(Side::B, key, &once());
     }
-    bench.runtime(RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: Some(false) });
+    bench.runtime(RuntimeMulti { primary: Some(StoreName::MEMBERLIST), mirror_enabled: Some(false) });
     stores.work(&mut bench);
     (bench, stores)
 }
@@ -213,13 +213,13 @@ fn node_joining_a_cluster_with_state_checks_once_and_reports_nothing() {
 fn decommissioned_store_is_not_polled_forever() {
     let config = MultiConfig { wait_for_runtime: true, ..MultiConfig::default() };
     let mut bench = Harness::comparing(config, Now::read());
-    bench.runtime(RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: Some(false) });
+    bench.runtime(RuntimeMulti { primary: Some(StoreName::MEMBERLIST), mirror_enabled: Some(false) });
     let mut stores = Stores::default();
     let mut last = 0;
     for minute in 0..60 {
         let mut tasks = bench.tasks();
         while let Some((id, side, asked)) = tasks.pop() {
-            let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() };
+            let down = StoreError::Unavailable { store: StoreName::CONSUL, reason: "down".into() };
             last = if side == Side::A { minute } else { last };
             let result = if side == Side::A { Err(down) } else { Ok(stores.answer(side, &asked, bench.now)) };
             bench.task_done(id, result);
@@ -250,7 +250,7 @@ fn a_key_that_alone_fails_with_status_500_is_named_and_does_not_delay_other_keys
         while let Some((id, side, asked)) = tasks.pop() {
             let result = match &asked {
                 Task::Merge { key, .. } if failing && &**key == "bad" => {
-                    Err(StoreError::Unavailable { store: StoreKind::Consul, reason: "status 500".into() })
+                    Err(StoreError::Unavailable { store: StoreName::CONSUL, reason: "status 500".into() })
                 }
                 asked => Ok(stores.answer(side, asked, bench.now)),
             };

@@ -5,7 +5,7 @@ use super::rules::Harness;
 use super::stores::Stores;
 use super::world::{millis, mirror, secs, to};
 use crate::clock::Now;
-use crate::kv::StoreKind::{Consul, Etcd};
+use crate::kv::StoreName;
 use crate::kv::{LwwSet, Value};
 
 struct Pair {
@@ -18,7 +18,7 @@ fn node(own: &str, now: Now) -> Harness {
     let own = own.to_owned();
     let prefixes = vec!["k".to_owned()];
     let record_key = Some("record".into());
-    let config = MultiConfig { secondary: Etcd.into(), own, prefixes, record_key, ..MultiConfig::default() };
+    let config = MultiConfig { secondary: StoreName::ETCD, own, prefixes, record_key, ..MultiConfig::default() };
     let mut node = Harness::comparing(config, now);
     node.runtime(mirror(true));
     node
@@ -113,10 +113,10 @@ fn nothing_is_removed_beside_a_member_that_cannot_report() {
 #[test]
 fn a_flip_stops_repair_until_all_nodes_are_back_and_the_stores_are_equal() {
     let mut pair = Pair::new();
-    pair.nodes[1].runtime(to(Etcd));
+    pair.nodes[1].runtime(to(StoreName::ETCD));
     pair.put(Side::B, "k", "yz");
     pair.assert_undecided("xy/yz");
-    pair.nodes[1].runtime(to(Consul));
+    pair.nodes[1].runtime(to(StoreName::CONSUL));
     pair.assert_undecided("xy/yz");
     pair.restart();
     pair.assert_undecided("xy/yz");
@@ -150,7 +150,7 @@ fn a_restore_of_the_primary_stops_repair_even_if_no_node_saw_it() {
 
 #[test]
 fn a_node_that_starts_skips_the_gates_only_if_another_has_flipped() {
-    for (fleet, expected) in [(Consul, Side::A), (Etcd, Side::B)] {
+    for (fleet, expected) in [(StoreName::CONSUL, Side::A), (StoreName::ETCD, Side::B)] {
         let mut pair = Pair::new();
         pair.nodes[0].runtime(to(fleet));
         pair.put(Side::B, "k2", "f");
@@ -158,7 +158,7 @@ fn a_node_that_starts_skips_the_gates_only_if_another_has_flipped() {
         let config =
             MultiConfig { require_parity: true, wait_for_runtime: true, ..pair.nodes[1].core.shared.config.clone() };
         pair.nodes[1] = Harness::comparing(config, pair.nodes[0].now);
-        pair.nodes[1].runtime(RuntimeMulti { primary: Some(Etcd), mirror_enabled: Some(true) });
+        pair.nodes[1].runtime(RuntimeMulti { primary: Some(StoreName::ETCD), mirror_enabled: Some(true) });
         pair.run(60);
         assert_eq!((pair.nodes[1].view().primary, pair.nodes[1].view().waiting_for_runtime), (expected, false));
     }
@@ -167,7 +167,7 @@ fn a_node_that_starts_skips_the_gates_only_if_another_has_flipped() {
 #[test]
 fn a_restart_on_the_other_store_counts_as_a_flip() {
     let mut pair = Pair::new();
-    pair.nodes[1].runtime(to(Etcd));
+    pair.nodes[1].runtime(to(StoreName::ETCD));
     pair.run(10);
     let before = pair.nodes[0].core.shared.durable.record.stops();
     pair.nodes[1] = node("b", pair.nodes[0].now);
@@ -190,7 +190,7 @@ fn a_node_that_restarts_with_an_earlier_clock_replaces_its_report() {
 #[test]
 fn an_old_store_that_is_wiped_after_the_flip_is_refilled() {
     let mut pair = Pair::new();
-    pair.nodes.iter_mut().for_each(|node| node.runtime(to(Etcd)));
+    pair.nodes.iter_mut().for_each(|node| node.runtime(to(StoreName::ETCD)));
     pair.run(30);
     pair.stores[Side::A].clear();
     pair.run(60);
@@ -205,7 +205,7 @@ fn records_obey_the_merge_laws_and_reports_of_departed_nodes_expire() {
     let first = record(&pair);
     pair.restart();
     pair.run(5000);
-    other.nodes[0].runtime(to(Etcd));
+    other.nodes[0].runtime(to(StoreName::ETCD));
     other.run(10);
     crate::kv::laws::check(&[first, record(&pair), record(&other)], pair.start).unwrap();
     assert!(pair.entries("record").contains("nodes/c") && !pair.entries("record").contains("nodes/a"));
@@ -214,7 +214,7 @@ fn records_obey_the_merge_laws_and_reports_of_departed_nodes_expire() {
 #[test]
 fn a_node_that_left_flipped_may_return_to_the_old_store_without_stopping_repair() {
     let mut pair = Pair::new();
-    pair.nodes[1].runtime(to(Etcd));
+    pair.nodes[1].runtime(to(StoreName::ETCD));
     pair.run(10);
     pair.nodes[1].input(Input::Shutdown { drain: millis(5000) });
     pair.run(120);
@@ -234,6 +234,6 @@ fn a_fleet_that_leaves_and_is_replaced_on_the_other_store_has_flipped() {
     pair.put(Side::B, "k", "xyz");
     let config = MultiConfig { own: "c".into(), wait_for_runtime: true, ..pair.nodes[0].core.shared.config.clone() };
     pair.nodes[0] = Harness::comparing(config, pair.nodes[0].now);
-    pair.nodes[0].runtime(RuntimeMulti { primary: Some(Etcd), mirror_enabled: Some(true) });
+    pair.nodes[0].runtime(RuntimeMulti { primary: Some(StoreName::ETCD), mirror_enabled: Some(true) });
     pair.assert_undecided("xy/xyz");
 }

@@ -8,11 +8,11 @@ use super::rules::Harness;
 use super::stores::Stores;
 use super::world::secs;
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind, Value};
+use crate::kv::{StoreError, StoreName, Value};
 use crate::migration::MigrationFault;
 use crate::ring::{Desc, RingOptions};
 
-const FLIPPED: RuntimeMulti = RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: Some(true) };
+const FLIPPED: RuntimeMulti = RuntimeMulti { primary: Some(StoreName::MEMBERLIST), mirror_enabled: Some(true) };
 
 /// Returns a node that is still waiting for its runtime file, and stores in which only Consul holds the key `once`.
 fn started() -> (Harness, Stores) {
@@ -29,7 +29,7 @@ fn runs(said: &[Output]) -> Option<usize> {
 
 /// Completes tasks while side A is unresponsive.
 fn work_without_consul(bench: &mut Harness, stores: &mut Stores) -> Vec<Output> {
-    let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() };
+    let down = StoreError::Unavailable { store: StoreName::CONSUL, reason: "down".into() };
     let mut said = std::mem::take(&mut bench.out);
     let mut tasks: Vec<_> = said.iter().filter_map(task).collect();
     while let Some((id, side, asked)) = tasks.pop() {
@@ -99,8 +99,8 @@ fn restore_waits_briefly_for_an_unavailable_store_and_completes_later() {
 #[test]
 fn no_restore_without_mirroring_or_from_gossip() {
     for runtime in [
-        RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: Some(false) },
-        RuntimeMulti { primary: Some(StoreKind::Consul), mirror_enabled: Some(true) },
+        RuntimeMulti { primary: Some(StoreName::MEMBERLIST), mirror_enabled: Some(false) },
+        RuntimeMulti { primary: Some(StoreName::CONSUL), mirror_enabled: Some(true) },
     ] {
         let (mut bench, mut stores) = started();
         stores.put(Side::B, "theirs", &Map::one("n", 1, Some(1)).value());

@@ -4,13 +4,13 @@ use super::super::order::{Removes, rewritten, time_of};
 use super::super::*;
 use super::rules::{Harness, key};
 use super::world::{millis, secs, to};
-use crate::kv::{Counter, LwwSet, StoreError, StoreKind, Value, Writer};
+use crate::kv::{Counter, LwwSet, StoreError, StoreName, Value, Writer};
 
 /// Returns a mirroring node whose backfill has nothing to do.
-fn node(primary: StoreKind, secondary: StoreKind) -> Harness {
+fn node(primary: StoreName, secondary: StoreName) -> Harness {
     Harness::with(MultiConfig {
-        primary: primary.into(),
-        secondary: secondary.into(),
+        primary,
+        secondary,
         mirror_enabled: true,
         prefixes: Vec::new(),
         ..MultiConfig::default()
@@ -41,7 +41,7 @@ fn started(node: &Harness) -> Option<TaskId> {
 
 #[test]
 fn a_discarded_write_is_retracted_twice_while_all_nodes_read_gossip_even_after_an_actor_restart() {
-    let mut node = node(StoreKind::Memberlist, StoreKind::Consul);
+    let mut node = node(StoreName::MEMBERLIST, StoreName::CONSUL);
     discard(&mut node, counter());
     node.restart_actor();
     assert_eq!(started(&node), None);
@@ -55,8 +55,8 @@ fn a_discarded_write_is_retracted_twice_while_all_nodes_read_gossip_even_after_a
 
 #[test]
 fn a_flip_and_a_shutdown_run_the_waiting_retractions_first() {
-    for input in [Input::RuntimeLoaded(to(StoreKind::Consul)), Input::Shutdown { drain: secs(5) }] {
-        let mut node = node(StoreKind::Memberlist, StoreKind::Consul);
+    for input in [Input::RuntimeLoaded(to(StoreName::CONSUL)), Input::Shutdown { drain: secs(5) }] {
+        let mut node = node(StoreName::MEMBERLIST, StoreName::CONSUL);
         let has_ended = |node: &Harness| {
             node.view().primary == Side::B || node.out.iter().any(|one| matches!(one, Output::Drained))
         };
@@ -72,20 +72,20 @@ fn a_flip_and_a_shutdown_run_the_waiting_retractions_first() {
 
 #[test]
 fn a_retraction_does_not_block_a_flip_from_a_failed_store() {
-    let mut node = node(StoreKind::Consul, StoreKind::Memberlist);
+    let mut node = node(StoreName::CONSUL, StoreName::MEMBERLIST);
     node.op(OpKind::Delete);
     node.done(Side::A, Ok(OpEffect::Removed { seen: Some(counter()), at: time_of(node.now) }));
     node.task_done(node.tasks()[0].0, Ok(TaskResult::Value(None)));
     assert!(node.core.gates(node.now + secs(3)).iter().any(|gate| gate.name == "outbox" && gate.open));
 
-    node.runtime(to(StoreKind::Memberlist));
+    node.runtime(to(StoreName::MEMBERLIST));
     node.task_done(started(&node).unwrap(), Err(StoreError::Aborted("Consul is down".into())));
     assert_eq!(node.view().primary, Side::B);
 }
 
 #[test]
 fn a_write_is_not_checked_against_a_central_store_that_has_failed_since() {
-    let mut node = node(StoreKind::Consul, StoreKind::Etcd);
+    let mut node = node(StoreName::CONSUL, StoreName::ETCD);
     node.op(OpKind::Cas);
     node.done(Side::A, Ok(OpEffect::Written(set(&node))));
     node.task_done(node.tasks()[0].0, Ok(TaskResult::Created));
@@ -96,7 +96,7 @@ fn a_write_is_not_checked_against_a_central_store_that_has_failed_since() {
 
 #[test]
 fn a_delete_in_gossip_does_not_overrule_a_write_that_a_central_primary_has_accepted() {
-    let mut node = node(StoreKind::Consul, StoreKind::Memberlist);
+    let mut node = node(StoreName::CONSUL, StoreName::MEMBERLIST);
     let written = set(&node);
     discard(&mut node, written);
     assert_eq!(started(&node), None);
@@ -149,7 +149,7 @@ fn a_write_that_loses_against_an_overlapping_removal_is_checked_wherever_they_me
         },
     ];
     for (number, meet) in meetings.into_iter().enumerate() {
-        let mut node = node(StoreKind::Consul, StoreKind::Memberlist);
+        let mut node = node(StoreName::CONSUL, StoreName::MEMBERLIST);
         let written = set(&node);
         node.wait(millis(1));
         let removal = removal(&node);
@@ -162,7 +162,7 @@ fn a_write_that_loses_against_an_overlapping_removal_is_checked_wherever_they_me
 
 #[test]
 fn a_write_that_the_primary_keeps_is_mirrored_again_with_a_later_stamp() {
-    let mut node = node(StoreKind::Consul, StoreKind::Memberlist);
+    let mut node = node(StoreName::CONSUL, StoreName::MEMBERLIST);
     let written = set(&node);
     node.wait(millis(1));
     let removal = removal(&node);
@@ -178,14 +178,14 @@ fn a_write_that_the_primary_keeps_is_mirrored_again_with_a_later_stamp() {
 
 #[test]
 fn an_undecided_write_is_kept_later_and_reaches_gossip_although_the_node_has_flipped() {
-    let mut node = node(StoreKind::Consul, StoreKind::Memberlist);
+    let mut node = node(StoreName::CONSUL, StoreName::MEMBERLIST);
     let written = set(&node);
     node.wait(millis(1));
     let removal = removal(&node);
     write(&mut node, &written);
     node.task_done(node.tasks()[0].0, Ok(TaskResult::Value(Some(removal.clone()))));
     node.task_done(started(&node).unwrap(), Ok(TaskResult::Undecided));
-    node.runtime(to(StoreKind::Memberlist));
+    node.runtime(to(StoreName::MEMBERLIST));
     assert_eq!(node.view().primary, Side::B);
     node.wait(secs(9));
     assert_eq!(started(&node), None);
@@ -200,7 +200,7 @@ fn an_undecided_write_is_kept_later_and_reaches_gossip_although_the_node_has_fli
 
 #[test]
 fn a_write_that_gossip_discards_before_its_delivery_is_removed_although_a_newer_version_may_cover_it() {
-    let mut node = node(StoreKind::Memberlist, StoreKind::Consul);
+    let mut node = node(StoreName::MEMBERLIST, StoreName::CONSUL);
     let written = set(&node);
     write(&mut node, &written);
     let delivery = node.tasks()[0].0;
@@ -211,7 +211,7 @@ fn a_write_that_gossip_discards_before_its_delivery_is_removed_although_a_newer_
 
 #[test]
 fn a_retracted_write_is_also_retracted_from_the_primary_because_it_may_have_covered_an_older_version() {
-    let mut node = node(StoreKind::Consul, StoreKind::Etcd);
+    let mut node = node(StoreName::CONSUL, StoreName::ETCD);
     let written = set(&node);
     write(&mut node, &written);
     node.task_done(node.tasks()[0].0, Ok(TaskResult::Created));
@@ -221,7 +221,7 @@ fn a_retracted_write_is_also_retracted_from_the_primary_because_it_may_have_cove
 
 #[test]
 fn a_discarded_removal_is_retracted_because_it_may_have_left_an_empty_key() {
-    let mut node = node(StoreKind::Memberlist, StoreKind::Consul);
+    let mut node = node(StoreName::MEMBERLIST, StoreName::CONSUL);
     let removal = removal(&node);
     discard(&mut node, removal);
     assert!(started(&node).is_some());
@@ -229,7 +229,7 @@ fn a_discarded_removal_is_retracted_because_it_may_have_left_an_empty_key() {
 
 #[test]
 fn a_mirrored_delete_spares_imports_and_later_writes() {
-    let mut node = node(StoreKind::Consul, StoreKind::Etcd);
+    let mut node = node(StoreName::CONSUL, StoreName::ETCD);
     let mut found = LwwSet::new();
     found.insert(node.now, "imported");
     node.wait(secs(60));
@@ -245,7 +245,7 @@ fn a_mirrored_delete_spares_imports_and_later_writes() {
 
 #[test]
 fn a_remover_retracts_older_versions_from_its_primary_but_not_an_import_of_those_that_it_deleted() {
-    let mut node = node(StoreKind::Consul, StoreKind::Etcd);
+    let mut node = node(StoreName::CONSUL, StoreName::ETCD);
     let older = set(&node);
     node.wait(millis(1));
     let deleted = set(&node);
@@ -263,7 +263,7 @@ fn a_remover_retracts_older_versions_from_its_primary_but_not_an_import_of_those
 
 #[test]
 fn a_remover_retracts_from_its_primary_an_entry_that_its_delete_saw_only_in_the_other_store() {
-    let mut node = node(StoreKind::Consul, StoreKind::Etcd);
+    let mut node = node(StoreName::CONSUL, StoreName::ETCD);
     let elsewhere = set(&node);
     node.wait(millis(1));
     node.op(OpKind::Delete);

@@ -6,7 +6,7 @@ use super::super::*;
 use super::fixtures::{mirroring, ring};
 use super::rules::Harness;
 use super::world::{mirror, secs, to};
-use crate::kv::{StoreError, StoreKind};
+use crate::kv::{StoreError, StoreName};
 
 #[test]
 fn gated_flip_is_held_with_a_reason_and_proceeds_when_the_gates_open() {
@@ -14,7 +14,7 @@ fn gated_flip_is_held_with_a_reason_and_proceeds_when_the_gates_open() {
     stores.put(Side::B, "ring", &ring(&["a"], bench.now));
     bench.wait(secs(5));
     stores.work(&mut bench);
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     assert_eq!(bench.view().primary, Side::A);
     assert!(bench.emitted(|event| matches!(event, MigrationEvent::FlipHeld { .. })));
     let reason = bench.core.status(bench.now).pending_flip.unwrap().reason;
@@ -38,8 +38,8 @@ fn gated_flip_proceeds_with_the_primary_down_if_the_secondary_has_all_known_data
     // The primary stops responding. The comparison needs only the secondary.
     bench.wait(secs(5));
     stores.work(&mut bench);
-    bench.runtime(to(StoreKind::Memberlist));
-    let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() };
+    bench.runtime(to(StoreName::MEMBERLIST));
+    let down = StoreError::Unavailable { store: StoreName::CONSUL, reason: "down".into() };
     let mut tasks = bench.tasks();
     while let Some((id, side, task)) = tasks.pop() {
         let result = if side == Side::A { Err(down.clone()) } else { Ok(stores.answer(side, &task, bench.now)) };
@@ -53,7 +53,7 @@ fn gated_flip_proceeds_with_the_primary_down_if_the_secondary_has_all_known_data
 fn rollback_is_safe_while_the_old_store_is_mirrored_and_stale_otherwise() {
     let (mut bench, mut stores) = mirroring(false);
     assert_eq!(bench.core.rollback(bench.now), Rollback::Safe, "rollback is trivially safe before the flip");
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     stores.work(&mut bench);
     assert_eq!(bench.view().primary, Side::B);
     bench.input(Input::Delivered { key: "ring".into(), side: Side::B, value: Some(ring(&["a", "k", "x"], bench.now)) });
@@ -63,7 +63,7 @@ fn rollback_is_safe_while_the_old_store_is_mirrored_and_stale_otherwise() {
     // Consul is down, and a write is queued for it.
     bench.op(OpKind::Cas);
     bench.done(Side::B, Ok(OpEffect::Written(ring(&["b"], bench.now))));
-    let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() };
+    let down = StoreError::Unavailable { store: StoreName::CONSUL, reason: "down".into() };
     for (id, _, _) in bench.tasks() {
         bench.task_done(id, Err(down.clone()));
     }

@@ -12,7 +12,7 @@ use super::super::*;
 use super::map::Map;
 use super::world::{millis, mirror, secs, to};
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind, Value};
+use crate::kv::{StoreError, StoreName, Value};
 
 /// A core with its clock and recorded outputs.
 pub(super) struct Harness {
@@ -35,7 +35,7 @@ fn delta(name: &str) -> Value {
     map(name).value()
 }
 
-fn down(store: StoreKind) -> StoreError {
+fn down(store: StoreName) -> StoreError {
     StoreError::Unavailable { store, reason: "down".into() }
 }
 

@@ -50,7 +50,7 @@ use std::time::Duration;
 
 use super::super::{MultiConfig, RuntimeMulti, Side};
 use super::world::{Fault, RING, Stats, World, millis, mirror, secs, to};
-use crate::kv::StoreKind::{Consul, Memberlist};
+use crate::kv::StoreName;
 use crate::test_support::seeds::{self, assert_total, repetitions};
 
 /// A key that is written once.
@@ -101,7 +101,7 @@ fn moves(world: &mut World, skew: u64) {
         let at = secs(MIRROR) + world.upto(2000);
         world.plan(at, move |world| world.runtime(n, mirror(true)));
         let at = secs(FLIP) + world.upto(skew);
-        world.plan(at, move |world| world.runtime(n, to(Memberlist)));
+        world.plan(at, move |world| world.runtime(n, to(StoreName::MEMBERLIST)));
     }
 }
 

@@ -8,7 +8,7 @@ use super::super::*;
 use super::map::Map;
 use super::rules::Harness;
 use super::world::{mirror, secs};
-use crate::kv::{StoreError, StoreKind, Value, ValueSize};
+use crate::kv::{StoreError, StoreName, Value, ValueSize};
 
 /// Returns a configuration in which side B has a 1000-byte limit and each map entry counts as 100 bytes.
 fn sized() -> MultiConfig {
@@ -16,12 +16,7 @@ fn sized() -> MultiConfig {
         assert_eq!(side, Side::B);
         Some(ValueSize { size: 100 * Map::of(value).0.len(), limit: 1000 })
     });
-    MultiConfig {
-        primary: StoreKind::Etcd.into(),
-        secondary: StoreKind::Consul.into(),
-        sizer,
-        ..MultiConfig::default()
-    }
+    MultiConfig { primary: StoreName::ETCD, secondary: StoreName::CONSUL, sizer, ..MultiConfig::default() }
 }
 
 fn entries(count: u64) -> Value {
@@ -142,7 +137,7 @@ fn backfill_verifies_when_an_oversized_key_is_deleted_mid_run() {
                 Ok(TaskResult::Value(count))
             }
             Task::Get { key } if &*key == "ring" => Ok(TaskResult::Value(None)),
-            _ => Err(StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() }),
+            _ => Err(StoreError::Unavailable { store: StoreName::CONSUL, reason: "down".into() }),
         };
         bench.task_done(id, answer);
         tasks.extend(bench.tasks());
@@ -168,7 +163,7 @@ fn write_rejected_as_too_large_stays_queued_and_is_reported_once() {
     let refuse = |bench: &mut Harness| {
         let (id, ..) = bench.tasks().into_iter().find(|(.., task)| matches!(task, Task::Merge { .. })).unwrap();
         // The server is configured with a lower limit than the default.
-        let error = StoreError::TooLarge { store: StoreKind::Consul, key: "ring".into(), size: 700, limit: 600 };
+        let error = StoreError::TooLarge { store: StoreName::CONSUL, key: "ring".into(), size: 700, limit: 600 };
         bench.task_done(id, Err(error));
     };
     refuse(&mut bench);
@@ -200,7 +195,7 @@ fn learned_size_limit_resets_after_a_larger_write_or_a_mirror_restart() {
         bench.op(OpKind::Cas);
         bench.done(Side::A, Ok(OpEffect::Written(entries(7))));
         let (id, ..) = bench.tasks().into_iter().find(|(.., task)| matches!(task, Task::Merge { .. })).unwrap();
-        let error = StoreError::TooLarge { store: StoreKind::Consul, key: "ring".into(), size: 700, limit: 600 };
+        let error = StoreError::TooLarge { store: StoreName::CONSUL, key: "ring".into(), size: 700, limit: 600 };
         bench.task_done(id, Err(error));
     };
     let other_is_large = |bench: &mut Harness| {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::map::Map;
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind, Value};
+use crate::kv::{StoreError, StoreName, Value};
 use crate::migration::values::Edit;
 use crate::migration::{Record, Side, Task, TaskResult};
 
@@ -28,7 +28,7 @@ pub(super) fn read<V: Clone>(keys: &Keys<V>, task: &Task, to_value: fn(V) -> Val
 }
 
 /// Returns the error of a store that is down.
-pub(super) fn unavailable(store: StoreKind) -> StoreError {
+pub(super) fn unavailable(store: StoreName) -> StoreError {
     StoreError::Unavailable { store, reason: "down".into() }
 }
 

@@ -7,7 +7,7 @@ use super::super::*;
 use super::map::Map;
 use super::rules::Harness;
 use super::world::{mirror, secs, to};
-use crate::kv::{StoreError, StoreKind};
+use crate::kv::{StoreError, StoreName};
 
 const BAD: &str = "values/a//b";
 const GOOD: &str = "values/a";
@@ -16,12 +16,7 @@ const GOOD: &str = "values/a";
 fn config() -> MultiConfig {
     let keys =
         KeyCheck::new(|side, key| (side == Side::B && key.contains("//")).then(|| "it has an empty part".to_owned()));
-    MultiConfig {
-        primary: StoreKind::Memberlist.into(),
-        secondary: StoreKind::Consul.into(),
-        keys,
-        ..MultiConfig::default()
-    }
+    MultiConfig { primary: StoreName::MEMBERLIST, secondary: StoreName::CONSUL, keys, ..MultiConfig::default() }
 }
 
 fn value() -> crate::kv::Value {
@@ -73,10 +68,9 @@ fn serve(bench: &mut Harness) -> Vec<Arc<str>> {
 
 #[test]
 fn a_key_that_one_store_cannot_hold_is_refused_before_anything_is_written() {
-    for configuration in [
-        config(),
-        MultiConfig { primary: StoreKind::Consul.into(), secondary: StoreKind::Memberlist.into(), ..config() },
-    ] {
+    for configuration in
+        [config(), MultiConfig { primary: StoreName::CONSUL, secondary: StoreName::MEMBERLIST, ..config() }]
+    {
         let mut bench = Harness::with(configuration);
         for kind in [OpKind::Cas, OpKind::Join(value())] {
             op(&mut bench, BAD, kind);
@@ -107,7 +101,7 @@ fn existing_unstorable_key_is_not_queued_and_blocks_the_flip_until_deleted() {
     }
 
     // A flip would hide the key from callers that have read it, so the flip reports a blocker until the key is gone.
-    bench.runtime(to(StoreKind::Consul));
+    bench.runtime(to(StoreName::CONSUL));
     assert!(bench.emitted(|event| matches!(event, MigrationEvent::FlipHeld { reason, .. } if reason.contains(BAD))));
     op(&mut bench, BAD, OpKind::Delete);
     bench.input(Input::OpDone { id: OpId(7), side: Side::A, result: Ok(OpEffect::Deleted) });
@@ -120,18 +114,18 @@ fn existing_unstorable_key_is_not_queued_and_blocks_the_flip_until_deleted() {
 #[test]
 fn write_definitely_rejected_by_the_primary_is_not_mirrored_except_for_rings() {
     let refused = |key: &str| StoreError::Refused {
-        store: StoreKind::Consul,
+        store: StoreName::CONSUL,
         operation: "write",
         key: key.to_owned(),
         reason: "403".to_owned(),
     };
     let too_large =
-        |key: &str| StoreError::TooLarge { store: StoreKind::Consul, key: key.to_owned(), size: 2, limit: 1 };
+        |key: &str| StoreError::TooLarge { store: StoreName::CONSUL, key: key.to_owned(), size: 2, limit: 1 };
     for (key, error, appears) in [
         (GOOD, refused(GOOD), false),
         (GOOD, too_large(GOOD), false),
         ("ring", refused("ring"), true),
-        (GOOD, StoreError::Unavailable { store: StoreKind::Consul, reason: "down".to_owned() }, true),
+        (GOOD, StoreError::Unavailable { store: StoreName::CONSUL, reason: "down".to_owned() }, true),
     ] {
         let rings = [("ring".to_owned(), crate::ring::RingOptions::default())].into();
         let mut bench = Harness::with(MultiConfig { rings, ..MultiConfig::default() });

@@ -35,7 +35,7 @@ use super::super::*;
 use super::map::{Entry, Map};
 use super::stores::{Central, Keys, read, unavailable};
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind};
+use crate::kv::{StoreError, StoreName};
 
 pub(crate) const RING: &str = "collectors/ring";
 
@@ -153,7 +153,7 @@ pub(crate) fn millis(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-pub(crate) fn to(primary: StoreKind) -> RuntimeMulti {
+pub(crate) fn to(primary: StoreName) -> RuntimeMulti {
     RuntimeMulti { primary: Some(primary), mirror_enabled: None }
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use annulus_core::guide::{Chain, Epoch, EpochId};
-use annulus_core::kv::Value;
 use annulus_core::wire::compact::Outbound;
 
 use super::shared::GuideShared;
@@ -25,7 +24,8 @@ pub(super) async fn all(shared: &GuideShared, id: &EpochId, epoch: &Epoch) {
     let gossip = &shared.gossip;
     let members = shared.members.load_full();
     let (number, mut confirmations) = gossip.confirmations.register();
-    let Some(message) = gossip.store_request(&shared.key, &Value::new(Chain::from(vec![epoch.clone()])), number) else {
+    let Some(message) = gossip.store_request(&shared.key, &shared.value_of(Chain::from(vec![epoch.clone()])), number)
+    else {
         return;
     };
     let able =

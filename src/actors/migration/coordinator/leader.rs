@@ -67,7 +67,7 @@ pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
         proposal = shared.state.lock().step((&id, &latest), &fleet, shared.env.instant())?;
         let compared = compared.as_deref().map_err(String::as_str);
         let status = shared.mirror.status.load_full();
-        proposal = proposal.compared(compared, &status.gates, shared.mirror.config.names())?;
+        proposal = proposal.compared(compared, &status.gates)?;
     }
     match issue(&shared, proposal).await {
         Ok(chain) => Some(chain),
@@ -104,15 +104,16 @@ async fn compare(shared: &GuideShared, id: &EpochId) -> Option<ParityResult> {
 
 /// Writes a decision to the first server and to gossip, or only to gossip while that server is unreachable. If a
 /// rollback leaves that server and the write fails in any way, the old store takes its place.
-async fn issue(shared: &GuideShared, proposal: Proposal) -> Result<Chain, String> {
+async fn issue(shared: &Arc<GuideShared>, proposal: Proposal) -> Result<Chain, String> {
     let now = shared.env.now();
-    let abandoned = proposal.abandoned_store().map(|store| shared.mirror.config.names().of(store));
+    let abandoned = proposal.abandoned_store();
     let decision = shared.state.lock().sign(proposal, now);
     let written = decision.clone();
+    let guide = shared.clone();
     let write = move |current: Option<&Value>| {
-        let mut stored = current.and_then(|value| value.downcast_ref::<Chain>()).cloned().unwrap_or_default();
+        let mut stored = current.and_then(|value| guide.chain_in(value)).unwrap_or_default();
         match written.merge_into(&mut stored, now) {
-            Ok(()) => CasAction::Write(Value::new(stored)),
+            Ok(()) => CasAction::Write(guide.value_of(stored)),
             Err(reason) => CasAction::Abort(reason),
         }
     };
@@ -127,7 +128,7 @@ async fn issue(shared: &GuideShared, proposal: Proposal) -> Result<Chain, String
             tracing::warn!(target: "annulus::migration", %error,
                 "the new store did not record the migration decision; continuing without it");
             if let Some(old) = shared.servers.get(1) {
-                let chain = Value::new(decision.chain().clone());
+                let chain = shared.value_of(decision.chain().clone());
                 let _ = tokio::time::timeout(STORE_TIMEOUT, old.join(&shared.key, chain)).await;
             }
         }
@@ -138,7 +139,7 @@ async fn issue(shared: &GuideShared, proposal: Proposal) -> Result<Chain, String
         Err(error) => return Err(format!("{} rejected the migration decision: {error}", server.name())),
     }
     shared.state.lock().recorded(&decision, now);
-    if let Err(error) = shared.gossip_store.join(&shared.key, Value::new(decision.chain().clone())).await {
+    if let Err(error) = shared.gossip_store.join(&shared.key, shared.value_of(decision.chain().clone())).await {
         tracing::warn!(target: "annulus::migration", %error,
             "the migration decision is recorded on this node but has not been gossiped yet");
     }

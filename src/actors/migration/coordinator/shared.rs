@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::{Addr, Recipient};
+use annulus_core::guide::placeholders::Translation;
 use annulus_core::guide::{Ack, Chain, Coordinator, Countdown, Fleet, Follower, FollowerState, Stage, Step};
 use annulus_core::kv::{CasAction, LwwRegister, SharedStore, Value};
 use annulus_core::migration::gate_table::STEADY;
@@ -45,6 +46,10 @@ pub(crate) struct GuideShared {
     pub(crate) key: String,
     /// The key prefix of the acknowledgements in gossip.
     pub(crate) ack_prefix: String,
+    /// Converts decisions and acknowledgements to their stored form, which has placeholders for custom stores.
+    pub(crate) to_stored: Translation,
+    /// Reverses `to_stored`.
+    pub(crate) from_stored: Translation,
     pub(crate) members: Arc<ArcSwap<Members>>,
     pub(crate) mirror: Arc<MirrorShared>,
     pub(crate) mirror_actor: Addr<Mirror>,
@@ -77,15 +82,15 @@ impl GuideShared {
     }
 
     /// Loads the decision saved by an earlier run.
-    pub(crate) fn load_follower(file: Option<&Path>, events: &EventHub) -> Follower {
-        let Some(file) = file else { return Follower::default() };
+    pub(crate) fn load_follower(config: &Config, events: &EventHub) -> Follower {
+        let Some(file) = &Self::state_file(config) else { return Follower::default() };
         let read = match crate::text_file::read(file, annulus_core::kv::pair::MAX_VALUE_LEN as u64) {
             Ok(text) => serde_json::from_str::<FollowerState>(&text).map_err(|error| error.to_string()),
             Err(error) if error.is_not_found() => return Follower::default(),
             Err(error) => Err(error.to_string()),
         };
         match read {
-            Ok(memory) => Follower::resume(Some(memory)),
+            Ok(memory) => Follower::resume(Some(Translation::from_placeholders(&config.kv.names()).apply(memory))),
             Err(error) => {
                 let text = format!(
                     "cannot read the saved migration decision: {error}. This node follows the decisions in the stores \
@@ -101,7 +106,7 @@ impl GuideShared {
     /// Saves the decision that this node follows for the next start.
     pub(super) fn save(&self, memory: &FollowerState) {
         let Some(file) = &self.state_file else { return };
-        let text = serde_json::to_vec(memory).unwrap_or_default();
+        let text = serde_json::to_vec(&self.to_stored.apply(memory.clone())).unwrap_or_default();
         let subject = file.display().to_string();
         match state_file::replace(file, &text) {
             Ok(()) => self.events.clear(ProblemCode::NotSaved, &subject),
@@ -118,13 +123,23 @@ impl GuideShared {
         }
     }
 
+    /// Returns the decisions in a stored value.
+    pub(super) fn chain_in(&self, value: &Value) -> Option<Chain> {
+        Some(self.from_stored.apply(value.downcast_ref::<Chain>()?.clone()))
+    }
+
+    /// Returns the value that stores `chain`.
+    pub(super) fn value_of(&self, chain: Chain) -> Value {
+        Value::new(self.to_stored.apply(chain))
+    }
+
     /// Returns the decision chains of the stores that respond within `limit`.
     pub(super) async fn read_decisions(&self, limit: Duration) -> Vec<Chain> {
         let read = |store: &SharedStore| {
             let store = store.clone();
             async move {
                 let found = tokio::time::timeout(limit, store.get_latest(&self.key)).await.ok()?.ok().flatten()?;
-                found.value.downcast_ref::<Chain>().cloned()
+                self.chain_in(&found.value)
             }
         };
         futures_util::future::join_all(self.stores().map(read)).await.into_iter().flatten().collect()
@@ -139,10 +154,9 @@ impl GuideShared {
     /// Every node does this with each decision, and periodically in case that store was unreachable.
     pub(super) async fn store_decisions(&self) {
         let chain = self.state.lock().chain().clone();
-        let new =
-            chain.latest().filter(|_| !self.is_observer()).map(|(_, latest)| self.mirror.config.names().of(latest.to));
+        let new = chain.latest().filter(|_| !self.is_observer()).map(|(_, latest)| latest.to);
         if let Some(store) = self.servers.iter().find(|store| Some(store.name()) == new) {
-            let _ = tokio::time::timeout(STORE_TIMEOUT, store.join(&self.key, Value::new(chain))).await;
+            let _ = tokio::time::timeout(STORE_TIMEOUT, store.join(&self.key, self.value_of(chain))).await;
         }
     }
 
@@ -164,7 +178,7 @@ impl GuideShared {
         let chain = self.state.lock().chain().clone();
         if chain.latest().is_some() && !self.is_observer() {
             // A failure is harmless, because the leader also writes the decisions to gossip.
-            let _ = self.gossip_store.join(&self.key, Value::new(chain)).await;
+            let _ = self.gossip_store.join(&self.key, self.value_of(chain)).await;
         }
     }
 
@@ -176,7 +190,7 @@ impl GuideShared {
     /// Returns a node's latest acknowledgement from gossip.
     async fn ack_of(&self, node: &str) -> Option<Ack> {
         let found = self.gossip_store.get(&format!("{}{node}", self.ack_prefix)).await.ok().flatten()?;
-        found.value.downcast_ref::<LwwRegister<Ack>>()?.get().cloned()
+        Some(self.from_stored.apply(found.value.downcast_ref::<LwwRegister<Ack>>()?.get()?.clone()))
     }
 
     /// Writes this node's current acknowledgement.
@@ -192,7 +206,7 @@ impl GuideShared {
 
         let key = self.own_ack_key();
         let now = self.env.now();
-        let written = answer.clone();
+        let written = self.to_stored.apply(answer.clone());
         let write = move |current: Option<&Value>| {
             let known = current.and_then(|value| value.downcast_ref::<LwwRegister<Ack>>()).cloned();
             let mut register = known.unwrap_or_default();

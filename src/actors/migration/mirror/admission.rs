@@ -1,7 +1,7 @@
 //! Keeps operations away from values that have not been restored yet, and exchanges that state with the other members.
 
 use annulus_core::kv::codec::Scope;
-use annulus_core::kv::{StoreError, StoreKind};
+use annulus_core::kv::{StoreError, StoreName};
 use annulus_core::migration::{Admission, Coverage};
 use annulus_core::swim::Trailer;
 
@@ -65,11 +65,11 @@ impl MirrorShared {
                 return Ok(());
             }
             if let Some(reason) = refusal.filter(|_| may_refuse) {
-                return Err(StoreError::Unavailable { store: StoreKind::Memberlist, reason });
+                return Err(StoreError::Unavailable { store: StoreName::MEMBERLIST, reason });
             }
             tokio::select! {
                 biased;
-                _ = drained.wait_for(|drained| *drained) => return Err(StoreError::Closed(StoreKind::Multi)),
+                _ = drained.wait_for(|drained| *drained) => return Err(StoreError::Closed(StoreName::MULTI)),
                 _ = admissions.changed() => {}
             }
         }

@@ -59,7 +59,7 @@ impl Mirror {
     pub(super) fn list_unmirrored(&mut self, ctx: &mut Context<Self>) {
         let view = self.core.view();
         let now = self.shared.env.instant();
-        let store = self.shared.config.kind(view.primary);
+        let store = self.shared.config.name(view.primary);
         if !view.mirror_enabled || self.listed.is_some_and(|due| now < due) {
             return;
         }

@@ -7,7 +7,7 @@ use actix::Addr;
 use annulus_core::backoff::Backoff;
 use annulus_core::clock::Now;
 use annulus_core::kv::{
-    BoxFuture, CasAction, CasFn, Codecs, Decide, Entry, LwwMap, SharedStore, Store, StoreKind, Watch,
+    BoxFuture, CasAction, CasFn, Codecs, Decide, Entry, LwwMap, SharedStore, Store, StoreName, Watch,
 };
 use futures_util::StreamExt as _;
 use tokio::sync::mpsc;
@@ -53,8 +53,8 @@ impl Store for Stuck {
         fn remembers_deletion(key: &str) -> bool;
     }
 
-    fn kind(&self) -> StoreKind {
-        StoreKind::Consul
+    fn name(&self) -> StoreName {
+        StoreName::CONSUL
     }
 
     fn cas(&self, _: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
@@ -112,7 +112,7 @@ impl Bench {
         Self { shared, mirror, multi, asked, consul, gossip, deaths, guarded }
     }
 
-    async fn flip(&self, to: StoreKind) {
+    async fn flip(&self, to: StoreName) {
         let mut runtime = RuntimeView { hash: "test".to_owned(), ..RuntimeView::default() };
         runtime.config.multi_kv_config.primary = Some(to);
         self.shared.runtime.store(Arc::new(runtime));
@@ -165,7 +165,7 @@ fn cancelled_write_is_not_retried_after_a_flip_and_cannot_overwrite_later_writes
             })
         };
         let first_run = bench.abandoned("flags/x", callback).await;
-        bench.flip(StoreKind::Memberlist).await;
+        bench.flip(StoreName::MEMBERLIST).await;
         bench.multi.cas("flags/x", sets("state", 2)).await.unwrap();
         drop(first_run.f);
         assert!(dropped.await.is_err());
@@ -184,7 +184,7 @@ fn a_write_whose_caller_waits_runs_again_after_a_flip() {
             result = &mut write => panic!("{result:?}"),
             asked = bench.asked.recv() => asked.unwrap(),
         };
-        bench.flip(StoreKind::Memberlist).await;
+        bench.flip(StoreName::MEMBERLIST).await;
         write.await.unwrap();
         assert_eq!(bench.in_gossip("flags/x").await.get("state"), Some(&1));
         assert!(first_run.answer.is_closed(), "the first run was dropped");
@@ -195,7 +195,7 @@ fn a_write_whose_caller_waits_runs_again_after_a_flip() {
 fn mirrored_write_joins_an_existing_value_and_does_not_recreate_a_missing_key() {
     run_local(async {
         let mut bench = Bench::start(true);
-        bench.flip(StoreKind::Memberlist).await;
+        bench.flip(StoreName::MEMBERLIST).await;
         bench.multi.cas("flags/x", sets("state", 1)).await.unwrap();
         let Asked { mut f, .. } = bench.asked.recv().await.unwrap();
         assert!(matches!(f(None), CasAction::Keep), "a missing key is not recreated without a deletion check");
@@ -217,7 +217,7 @@ fn stale_callback_of_a_dead_actor_does_not_affect_later_operations() {
         bench.consul.join("flags/after", written).await.unwrap();
         // Run the old callback now, as a store would if the request had been waiting in its mailbox.
         (before.f)(None);
-        let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".to_owned() };
+        let down = StoreError::Unavailable { store: StoreName::CONSUL, reason: "down".to_owned() };
         after.answer.send(Err(down)).unwrap();
         while mirrored.next().await.unwrap().entry.is_none() {}
         let flags = bench.in_gossip("flags/after").await;
@@ -255,6 +255,6 @@ fn read_fails_as_closed_when_the_mirror_actor_has_stopped() {
         bench.guarded.control.send(guard::Control::Stop).unwrap();
         bench.guarded.done.await.unwrap();
         let read = bench.multi.get("flags/x").await;
-        assert!(matches!(read, Err(StoreError::Closed(StoreKind::Multi))), "{read:?}");
+        assert!(matches!(read, Err(StoreError::Closed(StoreName::MULTI))), "{read:?}");
     });
 }

@@ -101,7 +101,7 @@ pub(crate) struct HeartbeatShared {
 impl HeartbeatShared {
     /// Returns whether gossip is the node's only or primary store.
     pub(super) fn is_in_gossip(&self) -> bool {
-        let primary = self.mirror.as_ref().map_or_else(|| self.store.kind(), |mirror| mirror.status.load().primary);
+        let primary = self.mirror.as_ref().map_or_else(|| self.store.name(), |mirror| mirror.status.load().primary);
         primary == StoreKind::Memberlist
     }
 

@@ -31,7 +31,7 @@ pub(crate) enum RingSource {
 impl RingSource {
     /// Returns whether the ring is stored only in gossip.
     pub(super) fn is_gossip(&self) -> bool {
-        matches!(self, Self::Store(store) if store.kind() == StoreKind::Memberlist)
+        matches!(self, Self::Store(store) if store.name() == StoreKind::Memberlist)
     }
 
     pub(super) fn watch(&self, key: &str) -> Watch {

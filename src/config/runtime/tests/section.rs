@@ -59,7 +59,7 @@ fn truncated_file_fails_or_yields_a_subset_but_never_a_different_value() {
         if let Ok(config) = parse(whole.get(..cut).unwrap()) {
             let section = config.multi_kv_config;
             assert!(section.mirror_enabled != Some(false), "{cut}");
-            assert!(section.primary.is_none_or(|primary| primary == StoreKind::Memberlist), "{cut}");
+            assert!(section.primary.is_none_or(|primary| primary == StoreName::MEMBERLIST), "{cut}");
         }
     }
     for text in [

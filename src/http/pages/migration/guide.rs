@@ -167,8 +167,8 @@ fn blockers(node: &Node, status: &GuideStatus, stage: Stage) -> Markup {
     let order = status.epoch.as_ref().filter(|epoch| epoch.stage != epoch.goal);
     let (goal, overrides) =
         order.map_or((Stage::Clean, BTreeMap::new()), |epoch| (epoch.goal, epoch.overrides.clone()));
-    let stores = node.guided_move().map_or(node.config().kv.reported_pair(), |guided| (guided.from, guided.to));
-    let check = StepCheck { fleet: &status.fleet, stores, names: node.store_names(), overrides: &overrides };
+    let stores = node.guided_move().map_or(node.config().kv.multi.names().into(), |guided| (guided.from, guided.to));
+    let check = StepCheck { fleet: &status.fleet, stores, overrides: &overrides };
     let verdict = check.preview(status.epoch.as_ref(), &Vec::from_iter([stage].into_iter().chain(stage.toward(goal))));
     let mut blockers = Blockers::default();
     for one in &verdict.blockers {

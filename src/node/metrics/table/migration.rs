@@ -19,8 +19,7 @@ pub(super) static METRICS: &[Metric] = &[
     ),
     gauge("multikv_primary_store", "1 for the primary store, 0 for the secondary", &["kv_name", "store"], |node| {
         let status = node.migration()?;
-        let names = node.system.config.kv.store_names();
-        let stores = [(names.of(status.primary), true), (names.of(status.secondary), false)];
+        let stores = [(status.primary, true), (status.secondary, false)];
         labelled(stores.map(|(store, is_primary)| ([BOTH_STORES.to_owned(), store.to_string()], is_primary)))
     }),
     gauge("multikv_mirror_enabled", "Whether writes are mirrored to the secondary store", &["kv_name"], |node| {

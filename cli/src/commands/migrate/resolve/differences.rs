@@ -54,7 +54,7 @@ impl Differences {
             keys.extend(rings.map(|key| (key.clone(), Difference::Membership)));
             keys.retain(|key, _| named.contains(key));
         }
-        let [primary, secondary] = [report.primary, report.secondary].map(|store| parity.store_name(store).to_string());
+        let [primary, secondary] = [report.primary, report.secondary].map(|store| store.to_string());
         Ok(Self { primary, secondary, keys })
     }
 

@@ -15,7 +15,7 @@ use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::stored::{Stored, new_key};
 use crate::kv::gossip::{GossipConfig, GossipStore, Output};
 use crate::kv::pair::MAX_VALUE_LEN;
-use crate::kv::store::{CasOutcome, StoreError, StoreKind};
+use crate::kv::store::{CasOutcome, StoreError, StoreName};
 use crate::kv::value::{TypeMismatch, Value};
 
 impl GossipStore {
@@ -108,7 +108,7 @@ fn creation_time(keyless: Option<Keyless>, written: &Value, now: Now) -> Now {
 impl CommitError {
     /// Returns the error for the writer of `key`.
     pub(super) fn into_store_error(self, key: &str, config: &GossipConfig) -> StoreError {
-        let store = StoreKind::Memberlist;
+        let store = StoreName::MEMBERLIST;
         let key = key.to_owned();
         match self {
             Self::Encode => StoreError::Type { key, source: TypeMismatch },

@@ -224,7 +224,7 @@ impl Sizes {
     /// Returns the blocker for values that are too large for the secondary, if any.
     pub(crate) fn too_large_for(&self, shared: &Shared) -> Option<Objection> {
         let over: Vec<_> = self.large_values().into_iter().filter(|value| value.size > value.limit).collect();
-        let store = shared.other_kind();
+        let store = shared.other_name();
         let values = over.len();
         (values > 0).then(|| Objection::TooLarge { store, values, such_as: format_large_values(&over) })
     }
@@ -244,7 +244,7 @@ impl Sizes {
         if !shared.config.sizer.limited[other.index()] && over.is_none() {
             return None;
         }
-        let store = shared.other_kind();
+        let store = shared.other_name();
         let name = shared.other_name();
         let warning = (!near.is_empty()).then(|| format!("near the limit of {name}: {}", format_large_values(&near)));
         let state = match (over, &self.error, self.checked) {
@@ -254,7 +254,7 @@ impl Sizes {
             }
             (None, _, true) => Ok(format!("every value fits {name}")),
         };
-        Some(Gate { warning, ..shared.gate(gate, state) })
+        Some(Gate { warning, ..Gate::new(gate, state) })
     }
 }
 

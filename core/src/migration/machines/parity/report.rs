@@ -29,8 +29,8 @@ pub(super) fn report(
     }
     let mut report = ParityReport {
         at_unix_ms: u64::try_from(now.unix.as_millis()).unwrap_or(u64::MAX),
-        primary: config.kind(run.primary),
-        secondary: config.kind(run.primary.other()),
+        primary: config.name(run.primary),
+        secondary: config.name(run.primary.other()),
         thorough: run.thorough.is_some(),
         equal: true,
         secondary_has_all: true,

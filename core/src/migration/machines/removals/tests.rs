@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind, Value};
+use crate::kv::{StoreError, StoreName, Value};
 use crate::migration::{
     Input, MonotonicWatch, MultiConfig, MultiCore, Objection, OpEffect, OpId, OpKind, Output, RuntimeMulti, Side, Task,
     TaskId, TaskResult,
@@ -74,7 +74,7 @@ impl Fixture {
 
     fn run(&mut self, side: Side, task: Task) -> Result<TaskResult, StoreError> {
         if self.down[side.index()] {
-            return Err(StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() });
+            return Err(StoreError::Unavailable { store: StoreName::CONSUL, reason: "down".into() });
         }
         let stored = &mut self.stores[side.index()];
         Ok(match task {
@@ -130,7 +130,7 @@ impl Fixture {
         }
     }
 
-    fn switch(&mut self, primary: StoreKind, mirror: bool) {
+    fn switch(&mut self, primary: StoreName, mirror: bool) {
         self.input(Input::RuntimeLoaded(RuntimeMulti { primary: Some(primary), mirror_enabled: Some(mirror) }));
         assert_eq!(self.core.shared.primary_name(), primary);
     }
@@ -138,7 +138,7 @@ impl Fixture {
     /// Flips to gossip, and calls `edit` during the carry-over. Consul responds only after the flip.
     fn flip_during(&mut self, edit: impl FnOnce(&mut Self)) {
         self.paused = [Some(Vec::new()), Some(Vec::new())];
-        self.input(Input::RuntimeLoaded(RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: None }));
+        self.input(Input::RuntimeLoaded(RuntimeMulti { primary: Some(StoreName::MEMBERLIST), mirror_enabled: None }));
         edit(self);
         self.resume(Side::B);
         assert!(self.watch.side() == Side::B && self.core.removals.delays_flip());
@@ -188,7 +188,7 @@ fn a_deleted_entry_disappears_from_watches_and_reads_and_is_not_carried_over() {
     assert_eq!(live(desc(&read)), ["a", "b"]);
     node.deliver(stale);
     assert_eq!(node.shown(), ["a", "b"], "a stale answer brings nothing back");
-    node.switch(StoreKind::Memberlist, false);
+    node.switch(StoreName::MEMBERLIST, false);
     assert_eq!((live(&node.ring(Side::B)), node.shown()), (vec!["a".into(), "b".into()], vec!["a".into(), "b".into()]));
 }
 
@@ -235,7 +235,7 @@ fn a_restart_within_one_second_shows_the_primary_state() {
         }
         node.heartbeat(Side::A, "c", Active);
         assert_eq!(states(desc(node.shown.as_ref().unwrap())), states(&node.ring(Side::A)));
-        node.switch(StoreKind::Memberlist, false);
+        node.switch(StoreName::MEMBERLIST, false);
         assert_eq!(node.ring(Side::B).instances["c"].state, Active);
     }
 }
@@ -260,7 +260,7 @@ fn a_flip_before_the_tombstone_keeps_the_entry_hidden_and_still_writes_the_tombs
     let mut node = Fixture::with_three(true);
     node.wait(TIMEOUT);
     node.remove("c");
-    node.switch(StoreKind::Memberlist, true);
+    node.switch(StoreName::MEMBERLIST, true);
     for _ in 0..3 * TIMEOUT {
         node.wait(1);
         node.notify();
@@ -365,7 +365,7 @@ fn a_deleted_partition_owner_disappears_too() {
         node.stores[0] = Some(Value::new(ring.clone()));
         node.notify();
     }
-    node.switch(StoreKind::Memberlist, false);
+    node.switch(StoreName::MEMBERLIST, false);
     for value in [&node.shown, &node.stores[1]] {
         assert_eq!(value.as_ref().unwrap().downcast_ref(), Some(&ring));
     }
@@ -390,7 +390,7 @@ fn with_mirroring_off_a_watch_always_equals_the_primary_despite_stale_answers() 
             let shown = node.shown.as_ref().map(|value| states(desc(value))).unwrap_or_default();
             assert_eq!(shown, states(&node.ring(Side::A)), "seed {seed}, step {step}");
         }
-        node.switch(StoreKind::Memberlist, false);
+        node.switch(StoreName::MEMBERLIST, false);
         assert_eq!(states(&node.ring(Side::B)), states(&node.ring(Side::A)), "seed {seed}");
     }
 }

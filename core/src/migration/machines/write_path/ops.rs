@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use super::{retract, unconfirmed};
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind, Value};
+use crate::kv::{StoreError, StoreKind, StoreName, Value};
 use crate::migration::model::config::side::Side;
 use crate::migration::model::message::{OpEffect, OpId, OpKind, OpOutcome, Output};
 use crate::migration::model::order::OrderRule;
@@ -128,7 +128,7 @@ impl Ops {
 
     /// Fails an operation because the multi store is closed.
     pub(crate) fn refuse(&mut self, shared: &mut Shared, id: OpId) {
-        self.reply(shared, id, OpOutcome::Failed(StoreError::Closed(StoreKind::Multi)));
+        self.reply(shared, id, OpOutcome::Failed(StoreError::Closed(StoreName::MULTI)));
     }
 
     pub(crate) fn fail_held(&mut self, shared: &mut Shared) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::job::BackfillJob;
 use super::*;
-use crate::kv::StoreKind;
+use crate::kv::StoreName;
 
 struct Second;
 
@@ -26,7 +26,7 @@ fn copy(key: &str) -> (Job, Side, Task) {
 }
 
 fn away() -> Result<TaskResult, StoreError> {
-    Err(StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() })
+    Err(StoreError::Unavailable { store: StoreName::CONSUL, reason: "down".into() })
 }
 
 /// Starts all ready requests and returns their keys.

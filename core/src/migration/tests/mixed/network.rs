@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rand::RngExt as _;
 
 use super::{Fleet, Kind, RING, Side, secs};
-use crate::kv::{Mergeable as _, StoreError, StoreKind};
+use crate::kv::{Mergeable as _, StoreError, StoreName};
 use crate::migration::tests::stores::{Snapshot, unavailable};
 use crate::ring::{Desc, merge_dskit};
 
@@ -19,7 +19,7 @@ impl Fleet {
     pub(super) fn reachable(&self, n: usize, side: Side) -> Result<(), StoreError> {
         let (up, store) = match side {
             Side::A => (self.central.up, self.central_kind),
-            Side::B => (!self.nodes[n].replica.down, StoreKind::Memberlist),
+            Side::B => (!self.nodes[n].replica.down, StoreName::MEMBERLIST),
         };
         if up { Ok(()) } else { Err(unavailable(store)) }
     }

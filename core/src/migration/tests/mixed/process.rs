@@ -10,7 +10,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::wired::Wired;
 use super::writes::Write;
 use super::{Fleet, HEARTBEAT_PERIOD, HEARTBEAT_TIMEOUT, Replica, Side, millis, secs};
-use crate::kv::StoreKind;
+use crate::kv::StoreName;
 use crate::migration::{Input, OpId, RuntimeMulti};
 use crate::ring::{self, Desc, Lifecycle, LifecycleConfig};
 
@@ -164,7 +164,7 @@ impl Fleet {
             Kind::GoWired => {
                 let process = self.process(n);
                 process.mirror = file.mirror_enabled == Some(true);
-                process.primary = if file.primary == Some(StoreKind::Memberlist) { Side::B } else { Side::A };
+                process.primary = if file.primary == Some(StoreName::MEMBERLIST) { Side::B } else { Side::A };
             }
             Kind::Plain | Kind::Gossip | Kind::GoPlain => {}
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::RngExt as _;
 
 use super::{Fleet, HEARTBEAT_TIMEOUT, Kind, RING, Side, millis, read, secs};
-use crate::kv::{Mergeable as _, StoreError, StoreKind, Value};
+use crate::kv::{Mergeable as _, StoreError, StoreName, Value};
 use crate::migration::{
     Input, MonotonicWatch, MultiConfig, MultiCore, OpOutcome, Output, Peer, PeerKind, Task, TaskId, TaskResult, View,
 };
@@ -59,7 +59,7 @@ fn ring_of(value: &Value) -> &Desc {
 impl Fleet {
     pub(super) fn wire(&mut self, n: usize) -> Wired {
         let config = MultiConfig {
-            primary: self.central_kind.into(),
+            primary: self.central_kind,
             wait_for_runtime: true,
             own: self.nodes[n].id.to_string(),
             joins: self.nodes[n].spec.joins.then(|| RING.to_owned()).into_iter().collect(),
@@ -247,7 +247,7 @@ impl Fleet {
             return None;
         }
         let past = self.central.past(RING);
-        let stale = view.primary == Side::A && self.central_kind == StoreKind::Consul && self.central_slow;
+        let stale = view.primary == Side::A && self.central_kind == StoreName::CONSUL && self.central_slow;
         let found = if stale && !past.is_empty() && self.rng.random_bool(0.3) {
             past.get(self.rng.random_range(0..past.len()))
         } else {

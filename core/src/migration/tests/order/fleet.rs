@@ -14,7 +14,7 @@ use super::storage::FakeHost;
 use super::world::{KEY, Map, NODES, Report, World};
 use crate::clock::Now;
 use crate::kv::gossip;
-use crate::kv::{CasAction, StoreKind, Value};
+use crate::kv::{CasAction, StoreName, Value};
 use crate::migration::order::OrderRule;
 use crate::migration::procedures::operation::{self, Attempt, UserWrite};
 use crate::migration::procedures::task;
@@ -54,7 +54,7 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    pub(super) fn new(seed: u64, second: StoreKind, without: Option<OrderRule>) -> Self {
+    pub(super) fn new(seed: u64, second: StoreName, without: Option<OrderRule>) -> Self {
         let world = World::new(seed, second);
         let core = |node| {
             let config = MultiConfig { own: format!("n{node}"), ..world.config.clone() };
@@ -77,7 +77,7 @@ impl Fleet {
     /// Starts a flip or a rollback of one node.
     pub(super) fn flip_any(&mut self) {
         let node = self.random(|rng| rng.random_range(0..NODES));
-        let store = self.world.config.kind(self.cores[node].view().primary.other());
+        let store = self.world.config.name(self.cores[node].view().primary.other());
         self.input(node, Input::RuntimeLoaded(to(store)));
     }
 

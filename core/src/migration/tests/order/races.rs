@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use super::storage::FakeHost;
 use super::world::{KEY, Map, World};
 use crate::clock::Now;
-use crate::kv::{StoreKind, Value};
+use crate::kv::{StoreName, Value};
 use crate::migration::order::{Removal, time_of};
 use crate::migration::procedures::task;
 use crate::migration::tests::world::{millis, secs};
@@ -35,7 +35,7 @@ fn a_mirrored_delete_removes_a_late_write_although_it_saw_its_tombstone() {
 
 #[test]
 fn a_mirrored_delete_of_a_deleted_key_keeps_its_time() {
-    let world = World::new(0, StoreKind::Memberlist);
+    let world = World::new(0, StoreName::MEMBERLIST);
     let at = |time| world.now() + millis(time);
     let mut gossip = world.gossip[0].lock();
     gossip.join(at(0), KEY, &put("a", at(0))).unwrap();
@@ -51,7 +51,7 @@ fn a_mirrored_delete_of_a_deleted_key_keeps_its_time() {
 /// An undo of the creation would take the entries of other nodes along.
 #[test]
 fn a_mirrored_write_that_has_created_its_key_in_gossip_is_left_to_the_mirrored_delete() {
-    let world = World::new(0, StoreKind::Memberlist);
+    let world = World::new(0, StoreName::MEMBERLIST);
     let delta = put("a", world.now());
     world.central.lock()[0].put(&KEY.into(), delta.clone());
     let merge = Task::Merge { key: KEY.into(), delta, written_at: Some(time_of(world.now())) };

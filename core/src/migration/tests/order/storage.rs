@@ -9,7 +9,7 @@ use super::world::World;
 use crate::clock::Now;
 use crate::kv::gossip::{Contents, GossipStore};
 use crate::kv::{
-    BoxFuture, CasAction, CasFn, CasOutcome, Codecs, Decide, Entry, Store, StoreError, StoreKind, Value, Watch,
+    BoxFuture, CasAction, CasFn, CasOutcome, Codecs, Decide, Entry, Store, StoreError, StoreName, Value, Watch,
 };
 use crate::migration::procedures::{Clock, Host};
 use crate::migration::{MultiConfig, Side};
@@ -196,8 +196,8 @@ struct Prepared {
 }
 
 impl Store for FakeStore {
-    fn kind(&self) -> StoreKind {
-        self.world.config.kind(self.side)
+    fn name(&self) -> StoreName {
+        self.world.config.name(self.side)
     }
 
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {

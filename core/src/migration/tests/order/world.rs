@@ -10,7 +10,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::clock::Now;
 use crate::kv::gossip::{GossipConfig, GossipStore};
-use crate::kv::{Codecs, LwwMap, RecordCodec, StoreKind, Value};
+use crate::kv::{Codecs, LwwMap, RecordCodec, StoreName, Value};
 use crate::migration::tests::stores::Central;
 use crate::migration::tests::world::secs;
 use crate::migration::{Input, MultiConfig, Record};
@@ -46,7 +46,7 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, second: StoreKind) -> Arc<Self> {
+    pub(super) fn new(seed: u64, second: StoreName) -> Arc<Self> {
         let now = Now { unix: secs(1_800_000_000), ..Now::read() };
         let mut rng = SmallRng::seed_from_u64(seed);
         let codecs = Arc::new(Codecs::default());
@@ -54,13 +54,13 @@ impl World {
         codecs.register_apart(RECORD_KEY, Arc::new(RecordCodec::<Record>::new("annulus.migration.record")));
         // Without prefixes, no backfill or repair can hide a difference.
         let config = MultiConfig {
-            secondary: second.into(),
+            secondary: second,
             mirror_enabled: true,
             prefixes: Vec::new(),
             record_key: Some(RECORD_KEY.into()),
             ..MultiConfig::default()
         };
-        let copies = if second == StoreKind::Memberlist { NODES } else { 0 };
+        let copies = if second == StoreName::MEMBERLIST { NODES } else { 0 };
         let copy = |_| Mutex::new(GossipStore::new(GossipConfig::default(), codecs.clone()));
         Arc::new(Self {
             config,

@@ -6,7 +6,7 @@ use super::*;
 fn flip_carries_over_known_values_before_swapping_the_primary() {
     let mut bench = Harness::new();
     bench.deliver(Side::A, delta("a"));
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     let (id, side, sent) = bench.join();
     assert_eq!((side, sent, bench.view().primary), (Side::B, map("a"), Side::A));
     assert_eq!(bench.view().phase, Phase::Flipping);
@@ -22,7 +22,7 @@ fn flip_carries_over_known_values_before_swapping_the_primary() {
 fn writes_during_the_carry_over_are_carried_over_too() {
     let mut bench = Harness::new();
     bench.deliver(Side::A, delta("a"));
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     let id = bench.join().0;
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("b"))));
@@ -38,7 +38,7 @@ fn writes_during_the_carry_over_are_carried_over_too() {
 #[test]
 fn key_first_read_during_the_flip_stays_visible() {
     let mut bench = Harness::new();
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     assert_eq!(bench.view().primary, Side::B, "there was nothing to carry over");
     let late = bench.core.read(bench.now, &key(), Side::A, Some(delta("a"))).unwrap();
     assert_eq!(Map::of(&late), &map("a"));
@@ -55,7 +55,7 @@ fn key_first_read_during_the_flip_stays_visible() {
 fn surveying() -> (Harness, TaskId) {
     let mut bench = Harness::dual();
     bench.deliver(Side::A, delta("a"));
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     let [(id, Side::A, Task::List { .. })] = bench.tasks()[..] else { panic!("{:?}", bench.tasks()) };
     assert_eq!(bench.view().phase, Phase::Flipping);
     (bench, id)
@@ -80,7 +80,7 @@ fn keys_still_in_the_old_primary_are_carried_over() {
 #[test]
 fn an_old_primary_that_does_not_answer_does_not_hold_up_the_flip() {
     let (mut bench, id) = surveying();
-    bench.task_done(id, Err(down(StoreKind::Consul)));
+    bench.task_done(id, Err(down(StoreName::CONSUL)));
     assert_eq!(bench.join().2, map("a"), "everything is carried over");
 }
 
@@ -95,7 +95,7 @@ fn keys_delivered_during_the_old_primary_listing_are_carried_over() {
 #[test]
 fn key_listing_continues_when_mirroring_is_disabled_midway() {
     let (mut bench, id) = surveying();
-    bench.runtime(RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: Some(false) });
+    bench.runtime(RuntimeMulti { primary: Some(StoreName::MEMBERLIST), mirror_enabled: Some(false) });
     bench.task_done(id, Ok(TaskResult::Keys(vec![key().to_string()])));
     let joined = bench.join().0;
     bench.task_done(joined, Ok(TaskResult::Done));
@@ -106,7 +106,7 @@ fn key_listing_continues_when_mirroring_is_disabled_midway() {
 fn busy_node_flips_despite_continuous_updates() {
     let mut bench = Harness::new();
     bench.deliver(Side::A, delta("0"));
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     for round in 1..10 {
         let id = bench.join().0;
         bench.deliver(Side::A, delta(&round.to_string()));
@@ -123,7 +123,7 @@ fn busy_node_flips_despite_continuous_updates() {
 fn flipped_in_flight() -> Harness {
     let mut bench = Harness::new();
     bench.op(OpKind::Cas);
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     assert_eq!(bench.view().primary, Side::B);
     bench
 }
@@ -144,7 +144,7 @@ fn write_rejected_by_the_new_primary_fails_and_stays_in_the_outbox() {
     let mut bench = flipped_in_flight();
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
     let id = bench.join().0;
-    bench.task_done(id, Err(down(StoreKind::Memberlist)));
+    bench.task_done(id, Err(down(StoreName::MEMBERLIST)));
     assert_eq!((bench.reply(), bench.core.outbox_len()), (Some(false), 1));
 }
 
@@ -152,7 +152,7 @@ fn write_rejected_by_the_new_primary_fails_and_stays_in_the_outbox() {
 fn a_deletion_that_finishes_on_the_old_primary_is_in_the_new_one_before_it_is_acknowledged() {
     let mut bench = Harness::new();
     bench.op(OpKind::Delete);
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     bench.done(Side::A, Ok(OpEffect::Deleted));
     assert_eq!(bench.reply(), None);
     let (id, side, task) = bench.tasks().pop().unwrap();
@@ -164,9 +164,9 @@ fn a_deletion_that_finishes_on_the_old_primary_is_in_the_new_one_before_it_is_ac
 #[test]
 fn an_operation_that_fails_on_the_old_primary_after_the_flip_runs_on_the_new_one() {
     for error in [
-        down(StoreKind::Consul),
-        StoreError::Timeout { store: StoreKind::Consul, after: secs(2) },
-        StoreError::Closed(StoreKind::Consul),
+        down(StoreName::CONSUL),
+        StoreError::Timeout { store: StoreName::CONSUL, after: secs(2) },
+        StoreError::Closed(StoreName::CONSUL),
     ] {
         let mut bench = flipped_in_flight();
         bench.done(Side::A, Err(error));
@@ -194,11 +194,11 @@ fn an_operation_that_hangs_on_the_old_primary_runs_on_the_new_one_after_a_while(
 fn reverting_a_pending_flip_cancels_it() {
     let mut bench = Harness::new();
     bench.deliver(Side::A, delta("a"));
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     let id = bench.join().0;
-    bench.task_done(id, Err(down(StoreKind::Memberlist)));
-    bench.runtime(to(StoreKind::Consul));
-    assert!(bench.emitted(|event| *event == MigrationEvent::FlipCancelled { stays: StoreKind::Consul.into() }));
+    bench.task_done(id, Err(down(StoreName::MEMBERLIST)));
+    bench.runtime(to(StoreName::CONSUL));
+    assert!(bench.emitted(|event| *event == MigrationEvent::FlipCancelled { stays: StoreName::CONSUL }));
     let view = bench.view();
     assert_eq!((view.primary, view.generation, view.phase), (Side::A, 0, Phase::Wired));
     assert_eq!(bench.core.outbox_len(), 0, "a cancelled carry-over is not sent");
@@ -210,7 +210,7 @@ fn write_waiting_for_the_new_primary_completes_when_the_flip_is_reverted() {
     let mut bench = flipped_in_flight();
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
     assert_eq!(bench.join().1, Side::B);
-    bench.runtime(to(StoreKind::Consul));
+    bench.runtime(to(StoreName::CONSUL));
     let id = bench.join().0;
     bench.task_done(id, Ok(TaskResult::Done));
     assert_eq!((bench.view().primary, bench.reply()), (Side::A, Some(true)));
@@ -219,7 +219,7 @@ fn write_waiting_for_the_new_primary_completes_when_the_flip_is_reverted() {
 #[test]
 fn late_value_from_the_old_primary_is_joined_into_the_new_one() {
     let mut bench = Harness::new();
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     bench.deliver(Side::A, delta("late"));
     assert_eq!((bench.join().1, bench.join().2), (Side::B, map("late")));
 }
@@ -229,7 +229,7 @@ fn flipped_with_intent() -> Harness {
     let mut bench = Harness::new();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     bench
 }
 
@@ -238,7 +238,7 @@ fn intent_is_joined_into_the_new_primary_when_the_caller_cancels_before_the_retr
     let mut hangs = flipped_with_intent();
     hangs.wait(secs(2));
     let mut fails = flipped_with_intent();
-    fails.done(Side::A, Err(down(StoreKind::Consul)));
+    fails.done(Side::A, Err(down(StoreName::CONSUL)));
     for mut bench in [hangs, fails] {
         assert_eq!(bench.runs_on(), Some(Side::B));
         bench.input(Input::OpDropped { id: ID });
@@ -254,6 +254,6 @@ fn retry_on_the_new_primary_does_not_reuse_the_first_attempts_intent() {
     bench.wait(secs(2));
     assert_eq!(bench.runs_on(), Some(Side::B));
     bench.deliver(Side::B, delta("b"));
-    bench.done(Side::B, Err(down(StoreKind::Memberlist)));
+    bench.done(Side::B, Err(down(StoreName::MEMBERLIST)));
     assert!(bench.out.iter().any(|output| matches!(output, Output::RunOpOnCached { .. })), "{:?}", bench.out);
 }

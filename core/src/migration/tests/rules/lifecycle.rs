@@ -14,7 +14,7 @@ fn empty_runtime_config_changes_nothing() {
 #[test]
 fn runtime_config_with_an_unknown_store_or_invalid_content_is_rejected_with_an_event() {
     let mut bench = Harness::new();
-    bench.runtime(RuntimeMulti { primary: Some(StoreKind::Etcd), mirror_enabled: Some(true) });
+    bench.runtime(RuntimeMulti { primary: Some(StoreName::ETCD), mirror_enabled: Some(true) });
     assert!(bench.emitted(|event| matches!(event, MigrationEvent::RuntimeRefused { .. })));
     assert_eq!((bench.out.len(), bench.view().mirror_enabled), (1, false));
     bench.input(Input::RuntimeInvalid("half a file".into()));
@@ -30,7 +30,7 @@ fn a_node_that_waits_for_its_runtime_configuration_holds_operations_and_starts_o
     assert!(bench.out.is_empty() && bench.view().waiting_for_runtime);
     bench.input(Input::RuntimeInvalid("half a file".into()));
     assert_eq!(bench.runs_on(), None, "an invalid file does not select a primary");
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     assert_eq!(bench.runs_on(), Some(Side::B));
 
     let mut bench = Harness::with(config);
@@ -97,7 +97,7 @@ fn a_read_is_never_older_than_what_this_node_acknowledged() {
 fn the_status_is_plain_json() {
     let mut bench = Harness::new();
     bench.deliver(Side::A, delta("a"));
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     let json = serde_json::to_value(bench.core.status(bench.now + secs(4))).unwrap();
     assert_eq!(json["phase"], "flipping");
     assert_eq!(json["primary"], "consul");

@@ -4,7 +4,7 @@ use super::*;
 use crate::kv::{Counter, Writer};
 
 fn unanswered() -> StoreError {
-    StoreError::Timeout { store: StoreKind::Consul, after: secs(20) }
+    StoreError::Timeout { store: StoreName::CONSUL, after: secs(20) }
 }
 
 /// Returns a mirroring core whose primary did not respond to a key deletion, and the core's follow-up request.
@@ -47,7 +47,7 @@ fn unconfirmed_delete_that_took_effect_is_mirrored() {
 fn existence_check_is_retried_until_the_store_responds() {
     let (mut bench, mut id) = unconfirmed();
     for _ in 0..50 {
-        bench.task_done(id, Err(down(StoreKind::Consul)));
+        bench.task_done(id, Err(down(StoreName::CONSUL)));
         assert_eq!(asked(&bench), None, "the retry is delayed");
         bench.wait(secs(30));
         id = asked(&bench).unwrap();
@@ -89,7 +89,7 @@ fn later_write_cancels_the_existence_check() {
     let (mut bench, id) = unconfirmed();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("again") });
-    bench.done(Side::A, Err(down(StoreKind::Consul)));
+    bench.done(Side::A, Err(down(StoreName::CONSUL)));
     assert_eq!(bench.join().2, map("again"));
     bench.task_done(id, Ok(TaskResult::Exists(false)));
     assert!(bench.out.is_empty(), "{:?}", bench.out);
@@ -110,7 +110,7 @@ fn unconfirmed_delete_is_rechecked_after_an_actor_restart() {
 fn unconfirmed_delete_does_not_block_a_flip_and_is_abandoned_soon_after() {
     for answers in [true, false] {
         let (mut bench, mut id) = unconfirmed();
-        bench.runtime(to(StoreKind::Memberlist));
+        bench.runtime(to(StoreName::MEMBERLIST));
         let survey = bench.tasks()[0].0;
         bench.task_done(survey, Ok(TaskResult::Keys(vec![])));
         assert_eq!(bench.view().primary, Side::B);
@@ -120,7 +120,7 @@ fn unconfirmed_delete_does_not_block_a_flip_and_is_abandoned_soon_after() {
             continue;
         }
         for _ in 0..3 {
-            bench.task_done(id, Err(down(StoreKind::Consul)));
+            bench.task_done(id, Err(down(StoreName::CONSUL)));
             bench.wait(secs(20));
             match asked(&bench) {
                 Some(again) => id = again,
@@ -137,7 +137,7 @@ fn cancelled_delete_hanging_on_the_old_primary_is_checked_there() {
     let mut bench = Harness::dual();
     bench.op(OpKind::Delete);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     bench.wait(secs(2));
     assert_eq!(bench.runs_on(), Some(Side::B));
     bench.input(Input::OpDropped { id: ID });
@@ -160,7 +160,7 @@ fn update_behind_an_unanswered_increment() -> (Harness, TaskId) {
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: increment() });
     bench.done(Side::A, Err(unanswered()));
-    bench.runtime(to(StoreKind::Memberlist));
+    bench.runtime(to(StoreName::MEMBERLIST));
     let survey = bench.tasks()[0].0;
     bench.task_done(survey, Ok(TaskResult::Keys(vec![])));
     assert_eq!(bench.view().primary, Side::B);

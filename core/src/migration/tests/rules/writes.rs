@@ -30,7 +30,7 @@ fn outbox_keeps_one_entry_per_key_and_merges_later_writes() {
         bench.done(Side::A, Ok(OpEffect::Written(delta(name))));
         if name == "a" {
             let first = bench.join().0;
-            bench.task_done(first, Err(down(StoreKind::Memberlist)));
+            bench.task_done(first, Err(down(StoreName::MEMBERLIST)));
         }
         assert_eq!(bench.core.outbox_len(), 1);
     }
@@ -38,7 +38,7 @@ fn outbox_keeps_one_entry_per_key_and_merges_later_writes() {
     let (id, _, sent) = bench.join();
     assert_eq!(sent.0.len(), 3, "joined");
     bench.task_done(id, Ok(TaskResult::Done));
-    assert!(bench.emitted(|event| *event == MigrationEvent::OutboxDrained { store: StoreKind::Memberlist.into() }));
+    assert!(bench.emitted(|event| *event == MigrationEvent::OutboxDrained { store: StoreName::MEMBERLIST }));
     assert_eq!(bench.core.outbox_len(), 0);
 }
 
@@ -50,7 +50,7 @@ fn a_failed_mirror_write_is_retried_for_ever_with_growing_delays() {
     let mut last = Duration::ZERO;
     for attempt in 0..200 {
         let id = bench.join().0;
-        bench.task_done(id, Err(down(StoreKind::Memberlist)));
+        bench.task_done(id, Err(down(StoreName::MEMBERLIST)));
         let wait = bench.core.next_deadline().unwrap() - bench.now.mono;
         assert!(wait >= millis(125) && wait <= secs(30), "{wait:?}");
         assert!(attempt > 6 || wait > last || last < millis(500), "grows: {last:?} {wait:?}");
@@ -70,13 +70,13 @@ fn outbox_retries_rotate_between_failing_keys() {
     bench.input(Input::Op { id: OpId(2), key: "other".into(), kind: OpKind::Cas });
     bench.input(Input::OpDone { id: OpId(2), side: Side::A, result: Ok(OpEffect::Written(delta("b"))) });
     let (second, _, other) = bench.join();
-    bench.task_done(first, Err(down(StoreKind::Memberlist)));
-    bench.task_done(second, Err(down(StoreKind::Memberlist)));
+    bench.task_done(first, Err(down(StoreName::MEMBERLIST)));
+    bench.task_done(second, Err(down(StoreName::MEMBERLIST)));
     for probed in [&busy, &other, &busy, &other] {
         bench.wait(secs(30));
         let (id, _, sent) = bench.join();
         assert_eq!(sent, *probed, "keys are retried in turn");
-        bench.task_done(id, Err(down(StoreKind::Memberlist)));
+        bench.task_done(id, Err(down(StoreName::MEMBERLIST)));
     }
 }
 
@@ -103,7 +103,7 @@ fn mirrored_delete_supersedes_earlier_writes_and_precedes_later_ones() {
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(delta("after"))));
     assert!(bench.tasks().is_empty(), "one task per key at a time");
-    bench.task_done(id, Err(down(StoreKind::Memberlist)));
+    bench.task_done(id, Err(down(StoreName::MEMBERLIST)));
     bench.wait(secs(1));
     let delete = match &bench.tasks()[..] {
         [(id, Side::B, Task::Delete { .. })] => *id,
@@ -119,7 +119,7 @@ fn a_failed_write_with_a_known_delta_still_goes_to_the_secondary() {
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
     assert!(bench.tasks().is_empty(), "the primary may still refuse it");
-    bench.done(Side::A, Err(down(StoreKind::Consul)));
+    bench.done(Side::A, Err(down(StoreName::CONSUL)));
     assert_eq!((bench.reply(), bench.join().2), (Some(false), map("a")));
 }
 
@@ -147,7 +147,7 @@ fn heartbeat_still_reaches_the_secondary_when_the_primary_is_unreadable() {
     let mut bench = Harness::dual();
     bench.deliver(Side::A, delta("seen"));
     bench.op(OpKind::Cas);
-    bench.done(Side::A, Err(down(StoreKind::Consul)));
+    bench.done(Side::A, Err(down(StoreName::CONSUL)));
     let base = bench.out.iter().find_map(|output| match output {
         Output::RunOpOnCached { base, .. } => base.clone(),
         _ => None,
@@ -162,7 +162,7 @@ fn heartbeat_still_reaches_the_secondary_when_the_primary_is_unreadable() {
 fn a_dead_primary_without_mirroring_only_fails_the_write() {
     let mut bench = Harness::new();
     bench.op(OpKind::Cas);
-    bench.done(Side::A, Err(down(StoreKind::Consul)));
+    bench.done(Side::A, Err(down(StoreName::CONSUL)));
     assert_eq!((bench.reply(), bench.tasks().len()), (Some(false), 0));
 }
 
@@ -196,7 +196,7 @@ fn backfill_keeps_retrying_while_the_primary_is_down() {
     bench.runtime(mirror(true));
     for _ in 0..20 {
         let list = bench.tasks()[0].0;
-        bench.task_done(list, Err(down(StoreKind::Consul)));
+        bench.task_done(list, Err(down(StoreName::CONSUL)));
         assert!(bench.tasks().is_empty());
         bench.wait(secs(30));
     }
@@ -210,7 +210,7 @@ fn disabling_the_mirror_still_sends_queued_writes() {
     bench.done(Side::A, Ok(OpEffect::Written(delta("a"))));
     let id = bench.join().0;
     bench.runtime(mirror(false));
-    bench.task_done(id, Err(down(StoreKind::Memberlist)));
+    bench.task_done(id, Err(down(StoreName::MEMBERLIST)));
     bench.wait(secs(1));
     assert_eq!(bench.join().2, map("a"));
     bench.op(OpKind::Cas);

@@ -1,7 +1,6 @@
 //! Central store faults (late responses, outages, restores, lost watch positions), and keys that only that store has.
 
 use super::*;
-use crate::kv::StoreKind::Etcd;
 use crate::migration::MigrationEvent;
 
 #[test]
@@ -44,7 +43,7 @@ fn down_at_each_boundary(scenario: &'static str, down: [bool; 2]) -> Stats {
         world.plan(secs(26), |world| world.runtime_all(mirror(true)));
         for n in 0..3 {
             let back = secs(34) + world.upto(3000);
-            world.plan(back, move |world| world.runtime(n, to(Consul)));
+            world.plan(back, move |world| world.runtime(n, to(StoreName::CONSUL)));
             if down[1] {
                 world.gossip_down(n, at, lasts);
             }
@@ -156,7 +155,7 @@ pub(super) fn migration_survives_a_consul_index_reset() {
 #[test]
 pub(super) fn etcd_compacts_while_it_is_watched() {
     let all = seeds("etcd compacts while it is watched", |seed| {
-        let etcd = MultiConfig { primary: Etcd.into(), ..config() };
+        let etcd = MultiConfig { primary: StoreName::ETCD, ..config() };
         let mut world = fleet_with(seed, 3, FAULT.get(), &etcd, secs(5));
         moves(&mut world, 6000);
         // The times, in seconds, at which a node's watches start missing changes. The seed selects how many of them are
@@ -173,7 +172,7 @@ pub(super) fn etcd_compacts_while_it_is_watched() {
                 world.put(m, STATIC, &format!("unseen-{second}"));
             });
         }
-        world.plan(secs(FLIP + 12), |world| world.runtime_all(to(Etcd)));
+        world.plan(secs(FLIP + 12), |world| world.runtime_all(to(StoreName::ETCD)));
         world.run_until(secs(FLIP + 24));
         ends(world, Side::A)
     });

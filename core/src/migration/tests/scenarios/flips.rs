@@ -65,9 +65,9 @@ pub(super) fn a_rollback_at_half_way() {
         });
         for n in 0..4 {
             let at = secs(FLIP + 15) + world.upto(10_000);
-            world.plan(at, move |world| world.runtime(n, to(Consul)));
+            world.plan(at, move |world| world.runtime(n, to(StoreName::CONSUL)));
             // After the rollback, nodes that had not yet flipped must not flip later.
-            world.plan(secs(FLIP + 30), move |world| world.runtime(n, to(Consul)));
+            world.plan(secs(FLIP + 30), move |world| world.runtime(n, to(StoreName::CONSUL)));
         }
         world.run_until(secs(FLIP + 32));
         ends(world, Side::A)
@@ -86,7 +86,7 @@ pub(super) fn fleet_converges_despite_conflicting_settings_from_two_coordinators
             world.plan(secs(MIRROR), move |world| world.runtime(n, mirror(true)));
             // Each node receives the two coordinators' settings with its own delays.
             for round in 0..6 {
-                for primary in [Memberlist, Consul] {
+                for primary in [StoreName::MEMBERLIST, StoreName::CONSUL] {
                     let at = secs(FLIP + 3 * round) + world.upto(4000);
                     let on = world.rng.random_bool(0.8);
                     world.plan(at, move |world| {
@@ -96,7 +96,7 @@ pub(super) fn fleet_converges_despite_conflicting_settings_from_two_coordinators
                 }
             }
         }
-        let last = RuntimeMulti { primary: Some(Memberlist), mirror_enabled: Some(true) };
+        let last = RuntimeMulti { primary: Some(StoreName::MEMBERLIST), mirror_enabled: Some(true) };
         world.plan(secs(FLIP + 24), move |world| world.runtime_all(last));
         world.run_until(secs(FLIP + 30));
         ends(world, Side::B)
@@ -134,7 +134,7 @@ pub(super) fn a_join_a_leave_and_a_forget_in_the_second_of_the_flip() {
             world.watch(new, RING);
             world.heartbeats_of(new, secs(5));
             world.put(new, RING, &format!("node-{new}"));
-            let file = RuntimeMulti { primary: Some(Memberlist), mirror_enabled: Some(true) };
+            let file = RuntimeMulti { primary: Some(StoreName::MEMBERLIST), mirror_enabled: Some(true) };
             let after = world.upto(2000);
             world.plan(world.at + after, move |world| world.runtime(new, file));
         });

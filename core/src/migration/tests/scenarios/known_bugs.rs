@@ -42,7 +42,7 @@ fn written_by_the_first(seed: u64, fault: Fault) -> World {
     let mut world = fleet(seed, 3, fault);
     for n in 0..3 {
         let at = secs(8 + 6 * n);
-        world.plan(at, move |world| world.runtime(n as usize, to(Memberlist)));
+        world.plan(at, move |world| world.runtime(n as usize, to(StoreName::MEMBERLIST)));
     }
     world.plan(secs(11), |world| {
         world.put(0, STATIC, "after the first flip");

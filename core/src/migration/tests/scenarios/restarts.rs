@@ -19,9 +19,9 @@ fn restarted(scenario: &'static str, boot: impl Fn(u64) -> MultiConfig, stale: u
             let at = secs(MIRROR) + world.upto(2000);
             world.plan(at, move |world| world.runtime(n, mirror(true)));
             let at = secs(20) + world.upto(6000);
-            world.plan(at, move |world| world.runtime(n, to(Memberlist)));
+            world.plan(at, move |world| world.runtime(n, to(StoreName::MEMBERLIST)));
             let at = secs(40) + world.upto(6000);
-            world.plan(at, move |world| world.runtime(n, to(Consul)));
+            world.plan(at, move |world| world.runtime(n, to(StoreName::CONSUL)));
         }
         for phase in PHASES {
             // Restart the nodes one after the other, as a rollout does.
@@ -62,7 +62,7 @@ pub(super) fn every_node_restarts_with_the_stale_static_configuration() {
 fn dies(scenario: &'static str, death: impl Fn(u64) -> Death) -> Stats {
     seeds(scenario, |seed| {
         let mut world = moving(seed, 3, 2000);
-        world.plan(secs(30), |world| world.runtime_all(to(Consul)));
+        world.plan(secs(30), |world| world.runtime_all(to(StoreName::CONSUL)));
         let at = secs([MIRROR, FLIP, FLIP + 6, 30, 33][(seed % 5) as usize]);
         let n = any(&mut world);
         let inputs = seed / 5;

@@ -3,7 +3,6 @@
 use rand::RngExt as _;
 
 use super::*;
-use crate::kv::StoreKind::Etcd;
 use crate::migration::Input;
 
 #[test]
@@ -53,7 +52,7 @@ fn bad_file(world: &mut World, n: usize, kind: u32) {
         }
         _ => {
             world.tally.fault("runtime file names another store");
-            Input::RuntimeLoaded(RuntimeMulti { primary: Some(Etcd), mirror_enabled: Some(false) })
+            Input::RuntimeLoaded(RuntimeMulti { primary: Some(StoreName::ETCD), mirror_enabled: Some(false) })
         }
     };
     let before = world.nodes[n].core.view();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::nodes::put;
 use super::{Entry, Map, RING, Side, SimEvent, World, millis};
-use crate::kv::StoreKind;
+use crate::kv::StoreName;
 use crate::migration::RuntimeMulti;
 
 /// See the [module documentation](self).
@@ -40,7 +40,7 @@ impl World {
         let Some(go) = &mut self.nodes[n].go else { return };
         go.mirror = runtime.mirror_enabled.unwrap_or(go.mirror);
         match runtime.primary {
-            Some(StoreKind::Memberlist) => go.primary = Side::B,
+            Some(StoreName::MEMBERLIST) => go.primary = Side::B,
             Some(_) => go.primary = Side::A,
             None => {}
         }

@@ -8,7 +8,7 @@ use rand::RngExt as _;
 
 use super::restarts::Death;
 use super::{Call, Entry, Fault, Go, Map, RING, Side, SimEvent, World, millis};
-use crate::kv::{Mergeable as _, StoreKind};
+use crate::kv::{Mergeable as _, StoreName};
 use crate::migration::tests::stores::Replica;
 use crate::migration::{
     Input, MigrationEvent, MonotonicWatch, MultiConfig, MultiCore, OpId, OpKind, OpOutcome, Output, ParityReport,
@@ -123,8 +123,8 @@ impl World {
         n
     }
 
-    pub(super) fn kind(&self, n: usize, side: Side) -> StoreKind {
-        self.nodes[n].core.shared.config.kind(side)
+    pub(super) fn kind(&self, n: usize, side: Side) -> StoreName {
+        self.nodes[n].core.shared.config.name(side)
     }
 
     /// Sets the runtime file that the node reads. Omitted settings keep their values.
