@@ -1,7 +1,7 @@
 //! Reports the progress of long work in acknowledgements, so that a step times out only when the work has stopped.
 //!
-//! Most blockers have no field for progress, and earlier releases drop the fields and codes that they do not know. The
-//! count is therefore appended to a blocker's text, which every release relays and shows.
+//! The count is appended to a blocker's text, which every command shows. A leader that runs 0.1.6 reads it from there
+//! too, so the form of the text must not change.
 
 use std::collections::BTreeMap;
 

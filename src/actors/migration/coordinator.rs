@@ -73,7 +73,7 @@ impl Guide {
         let settings = state.settings();
         if let Some(propagation) = self.shared.mirror.propagation.as_ref() {
             let is_migrating = settings.is_some_and(|settings| settings.guided && !settings.retired);
-            // An observer expects no beacons, because earlier versions write none while it is a member.
+            // An observer acknowledges no decision, so it needs no beacons.
             let wanted = (is_migrating && !self.shared.is_observer()).then_some(self.shared.beacon_interval);
             propagation.set_migration_interval(wanted, may_lack_beacons(&self.shared.members.load().list));
         }

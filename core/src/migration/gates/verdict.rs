@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::{HEARTBEATS, MIRROR, OTHERS, VERSIONS, blocks_flip, is_mandatory};
+use super::{HEARTBEATS, MIRROR, OTHERS, blocks_flip, is_mandatory};
 use crate::migration::model::objection::Objection;
 use crate::migration::model::status::{Gate, GateState, summarize_names};
 
@@ -43,14 +43,13 @@ impl FlipVerdict {
         let mut found = Vec::new();
         for (node, gates) in nodes {
             let gate = |name: &str| gates.iter().find(|gate| gate.name == name);
-            // Detect a node with an outdated version: it mirrors but lacks one of these gates. Without gossip,
-            // nothing else reveals its version.
-            let is_outdated =
-                gate(MIRROR).is_some_and(|gate| gate.open) && gate(HEARTBEATS).and(gate(VERSIONS)).is_none();
-            let outdated = is_outdated.then(|| {
-                Gate::new(VERSIONS, Err(Objection::OutdatedMembers { members: 1, such_as: (*node).to_owned() }))
+            // Every node that mirrors reports this gate, so a report without it is incomplete.
+            let is_incomplete = gate(MIRROR).is_some_and(|gate| gate.open) && gate(HEARTBEATS).is_none();
+            let unreported = is_incomplete.then(|| {
+                let reason = "the node does not report this gate; check its version".to_owned();
+                Gate::new(HEARTBEATS, Err(Objection::Unchecked { reason }))
             });
-            let blocking = gates.iter().chain(&outdated).filter(|gate| blocks_flip(gate));
+            let blocking = gates.iter().chain(&unreported).filter(|gate| blocks_flip(gate));
             found.extend(blocking.map(|gate| Blocker::of_node(node, gate)));
         }
         let asked: BTreeSet<&str> = nodes.iter().map(|(node, _)| *node).collect();

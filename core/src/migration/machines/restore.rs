@@ -11,7 +11,7 @@
 //!
 //! If gossip has data, the secondary might hold keys and instances that this cluster removed. But the data may also be
 //! part of a restore that is still running or was interrupted. Nodes announce that they may lack values until they know
-//! better, and if all live members do, everything is restored. Releases up to 0.1.2 announce nothing, so otherwise the
+//! better, and if all live members do, everything is restored. dskit's members announce nothing, so otherwise the
 //! rings decide. A restore writes them last, and a running cluster has them:
 //!
 //! - Gossip has none of this node's rings, and the secondary has an established one: everything is restored.

@@ -11,8 +11,8 @@ use crate::wording::list;
 /// Maximum number of nodes or prefixes named in a reason.
 const MAX_NAMED: usize = 10;
 
-const REMEDY: &str = "Set memberlist.durable: true and node.data_dir on every node (release 0.1.3 or later), and \
-                      restart the nodes one at a time. Fix any disk_failed problem";
+const REMEDY: &str = "Set memberlist.durable: true and node.data_dir on every node, and restart the nodes one at a \
+                      time. Fix any disk_failed problem";
 
 /// A warning that a stop of all nodes can lose the application's values once they are only in gossip.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -60,8 +60,6 @@ pub enum Objection {
     NotMembers { instances: usize, such_as: String },
     /// Gate `members`, unknown: some live instances cannot be matched to a member.
     MembersAmbiguous { instances: usize, such_as: String },
-    /// Gate `versions`: some members run a version whose flip can bring back removed data.
-    OutdatedMembers { members: usize, such_as: String },
     /// Gate `heartbeats`: the secondary store has tombstones for instances that the primary store still has.
     RemovedInSecondary { store: StoreName, instances: usize, such_as: String },
     /// Gate `heartbeats`, unknown: the primary store was wiped or restored, and has not regained all its ring entries.
@@ -82,9 +80,6 @@ pub enum Objection {
     UnmirroredKeys { store: StoreName, keys: usize, such_as: String },
     /// Gate `prefix`, unknown: the listing has not finished, or it failed.
     PrefixNotListed { store: StoreName, prefix: String, error: Option<String> },
-    /// Gate `members`, reported only by earlier versions: the live members number less than 95 % of the largest ring's
-    /// instances.
-    FewMembers { members: usize, instances: usize },
     /// Gate `propagation`: no beacon has arrived. Beacons are messages that measure gossip delay.
     NoBeacon,
     /// Gate `propagation`: beacons have stopped arriving.
@@ -117,7 +112,7 @@ pub enum Objection {
     Violated { reason: String },
     /// Any gate, unknown: the condition could not be checked.
     Unchecked { reason: String },
-    /// A code that only a newer version of Annulus knows.
+    /// A code that only another version of Annulus knows.
     #[serde(other)]
     Unknown,
 }
@@ -233,11 +228,6 @@ impl std::fmt::Display for Objection {
                  they have joined, and name their members after their instance IDs",
                 counted(instances, "live instance matches", "live instances match")
             ),
-            Self::OutdatedMembers { members, such_as } => format!(
-                "{} an earlier version of Annulus, whose flip can bring back removed data: {such_as}. \
-                 Upgrade them first. A current member is listed too if its metadata is within 4 bytes of the limit",
-                counted(members, "member runs", "members run")
-            ),
             Self::RemovedInSecondary { store, instances, such_as } => format!(
                 "{} marked as LEFT in {store}, so a flip would remove {}: {such_as}",
                 counted(instances, "instance is", "instances are"),
@@ -278,9 +268,6 @@ impl std::fmt::Display for Objection {
             ),
             Self::PrefixNotListed { store, prefix, error } => {
                 format!("the keys under {prefix:?} in {store} have not been listed yet{}", prefixed(": ", error))
-            }
-            Self::FewMembers { members, instances } => {
-                format!("only {} for {}", count(members, "member"), count(instances, "instance"))
             }
             Self::NoBeacon => "no gossip beacon has arrived from another node yet".to_owned(),
             Self::BeaconsOverdue { since_ms } => {
@@ -326,7 +313,7 @@ impl std::fmt::Display for Objection {
             Self::OtherVersion { version, expected } => {
                 format!("it runs {version}, but the queried node runs {expected}: finish the upgrade first")
             }
-            Self::Unknown => "unknown reason, reported by a newer version".to_owned(),
+            Self::Unknown => "unknown reason, reported by another version".to_owned(),
         };
         f.write_str(&message)
     }
@@ -387,9 +374,9 @@ mod tests {
 
     #[test]
     fn objection_serializes_with_code_and_fields_and_unknown_codes_are_tolerated() {
-        let few = Objection::FewMembers { members: 3, instances: 5 };
-        assert_eq!(to_value(&few).ok(), Some(json!({"code": "few_members", "members": 3, "instances": 5})));
-        assert_eq!(few.to_string(), "only 3 members for 5 instances");
+        let lag = Objection::MirrorLags { lag_ms: 5, limit_ms: 3 };
+        assert_eq!(to_value(&lag).ok(), Some(json!({"code": "mirror_lags", "lag_ms": 5, "limit_ms": 3})));
+        assert_eq!(lag.to_string(), "the mirror lags by 5 ms (limit 3 ms)");
         assert_eq!(from_value(json!({"code": "full_moon", "days": 2})).ok(), Some(Objection::Unknown));
     }
 }

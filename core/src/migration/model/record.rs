@@ -20,8 +20,7 @@ pub(crate) const MAX_COPIED: usize = 4096;
 /// The number of ticks by which a new record in gossip may lag on this node without counting as lost.
 const GOSSIP_LAG: u64 = 2;
 
-/// The value of [`Report::since`] for a node that has left. Earlier versions would drop a new field. They keep this
-/// value, and count the node as present.
+/// The value of [`Report::since`] for a node that has left. Stored records have no other field for that.
 pub(crate) const LEFT: i64 = 0;
 
 /// The migration record, which both stores hold. Every number only grows, and a merge takes the greater one.

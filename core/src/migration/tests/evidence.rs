@@ -338,7 +338,7 @@ fn the_verdict_needs_every_gate_of_every_member_unless_overridden() {
     let open = scenario.gates();
     scenario.set_kind_of_c(Some(PeerKind::Foreign));
     let unknown = scenario.gates();
-    let outdated: Vec<_> = open.iter().filter(|gate| gate.name != "heartbeats").cloned().collect();
+    let incomplete: Vec<_> = open.iter().filter(|gate| gate.name != "heartbeats").cloned().collect();
     let blocking = |b: &[Gate], members: &[&str], overrides: &[&str]| {
         let verdict = FlipVerdict::of(&[("a", &open), ("b", b)], members, overrides);
         verdict.blockers.iter().map(|one| format!("{} {}", one.gate, one.state)).collect::<Vec<_>>().join(", ")
@@ -347,7 +347,7 @@ fn the_verdict_needs_every_gate_of_every_member_unless_overridden() {
     assert_eq!(blocking(&unknown, &["a", "b", "c"], &[]), "mirroring unknown, others unknown");
     assert_eq!(blocking(&unknown, &["a", "b", "c"], &["mirroring"]), "others unknown");
     assert_eq!(blocking(&unknown, &["a", "b", "c"], &["mirroring", "others"]), "");
-    assert_eq!(blocking(&outdated, &[], &[]), "versions closed");
+    assert_eq!(blocking(&incomplete, &[], &[]), "heartbeats unknown");
     assert!(!FlipVerdict::of(&[], &[], &["others"]).is_safe());
     let gate = unknown.iter().find(|gate| !gate.open).unwrap();
     let json = serde_json::to_value(gate).unwrap();

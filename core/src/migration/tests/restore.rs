@@ -233,7 +233,7 @@ fn a_slow_key_does_not_keep_the_rings_from_being_restored_in_time() {
     assert_eq!(keys, ["zone", "ring", "ring2"]);
 }
 
-/// Releases up to 0.1.2 take a ring in gossip as the sign that the restore is complete.
+/// Beside members that announce nothing, a ring in gossip is the sign that the restore is complete.
 #[test]
 fn rings_are_written_last_in_a_restore_that_outlasts_the_timeout() {
     let (mut bench, mut stores) = with_rings("a");
