@@ -70,8 +70,8 @@ impl ConfigBuilder {
         self.with(|c| c.memberlist.profile = profile)
     }
 
-    /// Sets the store that holds the rings: a [`StoreKind`](super::StoreKind), or the name of a custom store. Register a
-    /// custom store with [`NodeBuilder::backend`](crate::NodeBuilder::backend).
+    /// Sets the store that holds the rings: a [`StoreKind`](super::StoreKind), or the name of a custom store. Register
+    /// a custom store with [`NodeBuilder::backend`](crate::NodeBuilder::backend).
     pub fn store(self, store: impl Into<StoreName>) -> Self {
         self.with(|c| c.kv.set_store(store))
     }
