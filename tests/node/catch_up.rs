@@ -136,6 +136,7 @@ async fn a_node_is_not_ready_beside_a_member_that_is_too_old_and_names_it() {
     // The members below never respond. They stay alive, because probes are too rare to notice that.
     let mut fleet = Fleet::empty(|_, config| config.memberlist.probe_interval = Some(600 * SECOND));
     let node = fleet.add(1).await;
+    until("the node lists itself", async || !node.members().list.is_empty()).await;
     let mut listeners = Vec::new();
     let mut member = async |name: &str, trailer: Trailer| {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -156,8 +157,8 @@ async fn a_node_is_not_ready_beside_a_member_that_is_too_old_and_names_it() {
 
     announce(&node, &old).await;
     until("the node is not ready", async || node.ready().is_err()).await;
-    let reason = node.ready().unwrap_err()[0].to_string();
-    assert!(reason.contains("waiting for old, which is too old"), "{reason}");
+    let reasons = node.ready().unwrap_err();
+    assert!(reasons.iter().any(|one| one.to_string().contains("waiting for old, which is too old")), "{reasons:?}");
     let text = text_of("catch_up_stalled").unwrap();
     assert!(text.contains("old runs a release of Annulus that is too old"), "{text}");
     assert!(text.contains("Upgrade all nodes to 0.1.6 first, or stop all nodes"), "{text}");

@@ -13,7 +13,7 @@ use crate::wire::NodeName;
 pub(super) struct TooOld {
     /// The member that catching up is waiting for.
     pub(super) awaited: Option<NodeName>,
-    /// The last member that catching up has waited for, until the node has caught up from a source.
+    /// The last member that catching up has waited for, until the node has caught up from it or from a source.
     pub(super) missed: Option<NodeName>,
     /// The live members that an operator has told this node to go on without.
     skipped: BTreeSet<NodeName>,

@@ -57,6 +57,10 @@ impl Replica {
             return needs;
         }
 
+        // A member that has gained pages has delivered its keys, unless it has lost them in a restart.
+        let has_delivered = |copy: &PeerCopy| copy.is_served() && copy.summary.keys > 0;
+        self.too_old.missed.take_if(|peer| self.copies.get(peer).is_some_and(has_delivered));
+
         let has_type = |copy: &PeerCopy| copy.summary.standing() != Standing::Unregistered;
         let is_checked = silent.is_empty() && self.copies.values().any(has_type);
         self.finish(view.store, if is_checked { Standing::Source } else { Standing::Unchecked });

@@ -62,8 +62,8 @@ fn a_node_pulls_from_a_source_but_waits_until_the_member_has_stopped() {
 
 #[test]
 fn an_empty_source_does_not_hide_the_keys_of_a_member_that_gains_pages() {
-    let mut fleet = with_too_old(1);
-    fleet.set_live(0, false);
+    let mut fleet = with_too_old(2);
+    (0..2).for_each(|source| fleet.set_live(source, false));
     for _ in 0..2 {
         fleet.add();
     }
