@@ -8,25 +8,34 @@
 //!
 //! # Layout
 //!
+//! A module imports only those that are listed before it, which `tests/repo.rs` checks.
+//!
+//! * [`slice`](mod@slice) and [`downcast`]: helpers for the tasks that run the application's actors.
 //! * [`protocol`]: all messages.
+//! * [`diagnostics`]: events and problems.
 //! * [`supervision`]: restarts after a panic, escalation, requests to actors that may crash, and timers.
-//! * [`system`]: startup, wiring and shutdown.
-//! * [`transport`]: packets, streams and TLS between members.
-//! * [`membership`]: the member list, seeds and joining, encryption keys and metadata.
-//! * [`gossip`]: the gossip store and its watches.
-//! * `disk`: the file that holds the gossip store's values, with the feature `durable`.
-//! * [`ring`]: the local view of each ring, and this node's instances and partitions.
-//! * `messages`: the queues and connections that carry the application's messages.
-//! * [`sharding`] and `instances`: shard tables, and the application's actors on each instance.
-//! * [`migration`]: the multi store, its mirror, and the coordinator of guided migrations.
 //! * [`config_watcher`]: the runtime configuration.
-//! * [`diagnostics`]: events, problems, and the detectors that raise them.
+//! * `disk`: the file that holds the gossip store's values, with the feature `durable`.
+//! * [`membership`]: the member list, seeds and joining, encryption keys and metadata.
+//! * [`transport`]: packets, streams and TLS between members.
+//! * [`gossip`]: the gossip store and its watches.
+//! * [`migration`]: the multi store and its mirror.
+//! * [`ring`]: the local view of each ring, and this node's partitions.
+//! * [`coordinator`]: guided migrations.
+//! * `messages` and [`pump`]: the queues and connections that carry the application's messages to its actors.
+//! * `instances`: the application's actors on each instance.
+//! * [`heartbeat`]: this node's instances, and their hand-overs.
+//! * [`sharding`]: shard tables.
+//! * [`system`]: startup, wiring and shutdown, and the checks that span several actors.
 
 pub(crate) mod config_watcher;
+pub(crate) mod coordinator;
 pub(crate) mod diagnostics;
 #[cfg(feature = "durable")]
 pub(crate) mod disk;
+pub(crate) mod downcast;
 pub(crate) mod gossip;
+pub(crate) mod heartbeat;
 #[cfg(feature = "messages")]
 pub(crate) mod instances;
 pub(crate) mod membership;

@@ -109,7 +109,7 @@ impl InstanceActors {
             settings: Settings::DEFAULT,
             port: None,
             ring: shared.clone(),
-            instance: ring.instance().cloned(),
+            instance: ring.instance().map(|instance| instance.registration()),
             sockets: registry.sockets.clone(),
             exit: registry.exit.clone(),
         })

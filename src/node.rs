@@ -93,23 +93,24 @@ pub use annulus_core::kv::confirmation::{Concern, NotOnDisks, Unconfirmed, Witne
 use annulus_core::kv::{Codec, Codecs, Mergeable, SharedStore};
 
 pub use crate::actors::config_watcher::RuntimeView;
+pub use crate::actors::diagnostics::death::Death;
 pub use crate::actors::diagnostics::events::NodeEvent;
+pub use crate::actors::diagnostics::exit::Exit;
 pub use crate::actors::diagnostics::explanation::{Explanation, Explanations, UnknownCode};
 pub use crate::actors::diagnostics::problem_code::ProblemCode;
 pub use crate::actors::diagnostics::problems::{Problem, Severity};
-pub use crate::actors::membership::keys::KeyChangeError;
+pub use crate::actors::heartbeat::range_change::RangeChange;
+pub use crate::actors::heartbeat::shared::OwnInstance;
+pub use crate::actors::heartbeat::transfers::{HandOver, HandOverReason};
 pub use crate::actors::membership::members::{Members, ZoneStatus};
-pub use crate::actors::membership::metadata::MetaError;
 pub use crate::actors::membership::seed_tracker::SeedStatus;
 pub use crate::actors::migration::mirror::history::{MigrationHistory, MirrorSample, PastStep};
 pub use crate::actors::protocol::Fault;
-pub use crate::actors::ring::heartbeat::range_change::RangeChange;
-pub use crate::actors::ring::heartbeat::shared::OwnInstance;
-pub use crate::actors::ring::heartbeat::transfers::{HandOver, HandOverReason};
+pub use crate::actors::protocol::keys::KeyChangeError;
+pub use crate::actors::protocol::metadata::MetaError;
 pub use crate::actors::ring::partitions::shared::PartitionRingError;
 pub use crate::actors::ring::watcher::shadow::{Mismatch, ShadowStatus};
-pub use crate::actors::supervision::exit::Exit;
-pub use crate::actors::supervision::guard::{ActorState, Death};
+pub use crate::actors::supervision::guard::ActorState;
 pub use crate::actors::system::LeaveReport;
 pub use crate::actors::system::error::StartError;
 

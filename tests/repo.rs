@@ -227,7 +227,7 @@ fn the_folders_of_the_gossip_store_import_in_one_direction() {
 
 #[test]
 fn the_folders_of_the_migration_import_in_one_direction() {
-    let imports = check_order("migration", &MIGRATION_LAYERS);
+    let imports = check_order("core/src", "migration", &MIGRATION_LAYERS);
     assert!(imports > 100, "only {imports} imports were found: the import scanner is probably broken");
 }
 
@@ -252,14 +252,43 @@ const GUIDE_LAYERS: &[&str] = &[
 
 #[test]
 fn the_modules_of_the_guide_import_in_one_direction() {
-    let imports = check_order("guide", GUIDE_LAYERS);
+    let imports = check_order("core/src", "guide", GUIDE_LAYERS);
     assert!(imports > 30, "only {imports} imports were found: the import scanner is probably broken");
 }
 
-/// Checks that each of the `layers` of a module of the core imports only those before it, and returns the number of
+/// The modules of `src/actors`, from the bottom. Each may import only those before it.
+const ACTOR_LAYERS: &[&str] = &[
+    "slice",
+    "downcast",
+    "protocol",
+    "diagnostics",
+    "supervision",
+    "config_watcher",
+    "disk",
+    "membership",
+    "transport",
+    "gossip",
+    "migration",
+    "ring",
+    "coordinator",
+    "messages",
+    "pump",
+    "instances",
+    "heartbeat",
+    "sharding",
+    "system",
+];
+
+#[test]
+fn the_actors_import_in_one_direction() {
+    let imports = check_order("src", "actors", ACTOR_LAYERS);
+    assert!(imports > 300, "only {imports} imports were found: the import scanner is probably broken");
+}
+
+/// Checks that each of the `layers` of a module in `source` imports only those before it, and returns the number of
 /// imports. An import through the module's re-exports fails too, because it would hide its layer.
-fn check_order(module: &str, layers: &[&str]) -> usize {
-    let root = annulus_testkit::root().join("core/src").join(module);
+fn check_order(source: &str, module: &str, layers: &[&str]) -> usize {
+    let root = annulus_testkit::root().join(source).join(module);
     let mut imports = 0;
     for (level, layer) in layers.iter().enumerate() {
         for file in files_of(&root, layer).into_iter().filter(|file| !file.ends_with("tests.rs")) {

@@ -11,6 +11,7 @@ mod links;
 mod own;
 mod port;
 mod reachability;
+pub(crate) mod registration;
 mod start;
 
 use std::fmt;

@@ -1,5 +1,4 @@
-//! Live migration between stores: the multi store, its mirror actor and the migration coordinator.
+//! Live migration between stores: the multi store and its mirror actor.
 
-pub(crate) mod coordinator;
 pub(crate) mod mirror;
 pub(crate) mod multi_store;

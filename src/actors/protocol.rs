@@ -3,6 +3,10 @@
 //! An actor usually holds a [`Recipient`](actix::Recipient) for each message that it sends, and knows nothing else
 //! about the receiver.
 
+pub(crate) mod keys;
+pub(crate) mod metadata;
+pub(crate) mod order;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,9 +22,9 @@ use annulus_core::wire::compact::Outbound;
 use annulus_core::wire::{Key, Label, StreamMessage};
 use bytes::Bytes;
 
-use super::membership::keys::{KeyChangeError, LabelCheck};
-use super::membership::metadata::MetaError;
-use super::migration::coordinator::order::GuideOrder;
+use self::keys::{KeyChangeError, LabelCheck};
+use self::metadata::MetaError;
+use self::order::GuideOrder;
 use crate::transport::BytePermit;
 
 /// Declares a message's response type.

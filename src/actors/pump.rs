@@ -188,8 +188,3 @@ impl<A: Actor<Context = Context<A>>, H: Host> Shared<A, H> {
         }
     }
 }
-
-/// Takes the value out of `option` if that is an `Option<T>`.
-pub(crate) fn take<T: 'static>(option: &mut dyn Any) -> Option<T> {
-    option.downcast_mut::<Option<T>>()?.take()
-}

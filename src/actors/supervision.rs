@@ -2,7 +2,6 @@
 
 pub(crate) mod ask;
 pub(crate) mod batch;
-pub(crate) mod exit;
 pub(crate) mod guard;
 pub(crate) mod supervisor;
 pub(crate) mod timer;

@@ -32,8 +32,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::one_way::{OneWayQueues, RECEIPT};
 use self::streams::StreamCounts;
-use super::diagnostics::rejected_peers::RejectedPeers;
 use super::membership::keys::WireOptions;
+use super::membership::rejected_peers::RejectedPeers;
 use super::protocol::{OpenStream, StreamRequest, TransferRequest, drillable};
 use crate::config::TransportKind;
 use crate::env::Env;

@@ -18,7 +18,7 @@ use tokio::sync::mpsc::{UnboundedSender, WeakUnboundedSender};
 use tracing::Instrument as _;
 
 use super::Node;
-use crate::actors::supervision::exit::Exit;
+use crate::actors::diagnostics::exit::Exit;
 use crate::actors::system::{Command, System};
 use crate::stores::forward::forward;
 use crate::task::{self, watch};

@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Node, cbor_codec};
-use crate::actors::ring::heartbeat::hand_over::InstanceOptions;
-use crate::actors::ring::heartbeat::transfers::{HandOver, TransferCallback};
+use crate::actors::heartbeat::hand_over::InstanceOptions;
+use crate::actors::heartbeat::transfers::{HandOver, TransferCallback};
 use crate::actors::supervision::supervisor::ExitGuard;
 use crate::actors::system::advertised_address::resolve_advertise_addr;
 use crate::actors::system::backends::Backends;

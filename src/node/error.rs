@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::actors::diagnostics::exit::Exit;
 use crate::actors::diagnostics::problems::Problem;
-use crate::actors::supervision::exit::Exit;
 
 /// A reason why a node should not receive work. [`Node::ready`](super::Node::ready) returns all reasons that apply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

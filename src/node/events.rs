@@ -7,8 +7,8 @@ use tokio::sync::broadcast;
 
 use super::{Node, blocking};
 use crate::actors::diagnostics::events::NodeEvent;
+use crate::actors::diagnostics::exit::ended;
 use crate::actors::diagnostics::problems::{Problem, Severity};
-use crate::actors::supervision::exit::ended;
 
 impl Node {
     /// Returns a stream of the node's future events.

@@ -6,8 +6,8 @@ use annulus_core::migration::retirement::final_step;
 use serde::{Deserialize, Serialize};
 
 use super::Node;
-pub use crate::actors::migration::coordinator::order::GuideOrder;
 use crate::actors::protocol::SetGoal;
+pub use crate::actors::protocol::order::GuideOrder;
 use crate::actors::supervision::ask::ask_once;
 
 /// The status of a guided migration as one node sees it.

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use super::error::WaitError;
 use super::ring::RingHandle;
 use super::wait;
-use crate::actors::ring::heartbeat::hand_over::ShardSizes;
+use crate::actors::diagnostics::exit::Exit;
+use crate::actors::heartbeat::hand_over::ShardSizes;
 use crate::actors::ring::partitions::shared::{PartitionRingError, PartitionRingShared};
-use crate::actors::supervision::exit::Exit;
 use crate::task::watch;
 
 /// A handle for looking up partitions and their owners, returned by

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::{Node, blocking};
-use crate::actors::supervision::exit::{Exit, ended};
+use crate::actors::diagnostics::exit::{Exit, ended};
 use crate::actors::system::{Command, LeaveReport};
 use crate::task;
 

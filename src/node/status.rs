@@ -8,8 +8,9 @@ use annulus_core::cold::CollectMap as _;
 use annulus_core::ring::{InstanceState, Placement, Snapshot};
 use serde::{Deserialize, Serialize};
 
-use crate::actors::ring::heartbeat::shared::OwnInstance;
-use crate::actors::supervision::guard::{ActorState, ChildStatus, Death};
+use crate::actors::diagnostics::death::Death;
+use crate::actors::heartbeat::shared::OwnInstance;
+use crate::actors::supervision::guard::{ActorState, ChildStatus};
 
 /// The status of one supervised actor.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -11,12 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{Node, NotReady, Problem, durability, readiness};
 use crate::actors::diagnostics::disclosure::Disclosure;
+use crate::actors::diagnostics::notices;
 pub use crate::actors::diagnostics::notices::Notice;
 use crate::actors::diagnostics::problem_code::ProblemCode;
-use crate::actors::diagnostics::{no_seeds, notices};
 use crate::actors::gossip::removals::short_window_text;
 use crate::actors::ring::watcher::verdict::{code, earlier_merge};
 use crate::actors::system::System;
+use crate::actors::system::no_seeds;
 use crate::config::validate::warnings::unfinished_encryption;
 
 /// The codes of the problems that make keys of a partition ring unavailable.

@@ -1,6 +1,6 @@
 //! Waits for a condition on a node's published state.
 
-use crate::actors::supervision::exit::{Exit, ended};
+use crate::actors::diagnostics::exit::{Exit, ended};
 use crate::task::watch;
 
 /// Waits until `check` returns a value. Calls it immediately, and again after each published update.

@@ -4,12 +4,12 @@
 //! the texts that stay. A new kind of problem or notice is therefore hidden until it is added there.
 #![cfg_attr(not(feature = "http"), allow(dead_code, reason = "only HTTP has clients without the token"))]
 
+use super::death::Death;
 use super::events::NodeEvent;
+use super::exit::Exit;
 use super::notices::{self, Notice};
 use super::problem_code::ProblemCode::{self, *};
 use super::problems::Problem;
-use crate::actors::supervision::exit::Exit;
-use crate::actors::supervision::guard::Death;
 use crate::config::HttpConfig;
 
 /// The replacement for a hidden text.

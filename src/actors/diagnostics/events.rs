@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::broadcast;
 
+use super::death::Death;
 use super::event_log;
+use super::exit::Exit;
 use super::history::History;
 use super::problem_code::ProblemCode;
 use super::problems::{Problem, ProblemRegistry, RaiseOutcome, Severity};
-use crate::actors::supervision::exit::Exit;
-use crate::actors::supervision::guard::Death;
 use crate::env::Env;
 
 /// An event on a node.

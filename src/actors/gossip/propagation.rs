@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use parking_lot::Mutex;
 use rand::RngExt as _;
 
-use crate::actors::supervision::exit::Exit;
+use crate::actors::diagnostics::exit::Exit;
 use crate::config::PropagationTrackerConfig;
 use crate::env::Env;
 use crate::histogram::{Histogram, REQUESTS};

@@ -22,12 +22,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::identity::RingKey;
 use super::reachability::Reachability;
+use crate::actors::diagnostics::exit::Exit;
 use crate::actors::messages::link::{Link, Outgoing, RECONNECT_DELAY, Response};
 use crate::actors::messages::sockets::Sockets;
 use crate::actors::messages::{Fault, Tasks};
 use crate::actors::ring::watcher::shared::RingShared;
 use crate::actors::slice::when_woken;
-use crate::actors::supervision::exit::Exit;
 use crate::task::watch;
 use crate::transport::ports::port_of;
 

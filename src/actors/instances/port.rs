@@ -6,13 +6,15 @@ use annulus_core::ring::Instance;
 use annulus_core::sharding::frame::{MessageErrorKind as Kind, Request, Verb};
 
 use super::identity::RingKey;
+use super::registration::Registration;
 use crate::actors::messages::Fault;
 use crate::actors::messages::outbox::Outbox;
 use crate::actors::messages::server::Service;
-use crate::actors::ring::heartbeat::shared::HeartbeatShared;
+use crate::actors::ring::watcher::shared::RingShared;
 
 pub(super) struct Port {
-    pub(super) instance: Arc<HeartbeatShared>,
+    pub(super) instance: Registration,
+    pub(super) ring: Arc<RingShared>,
     pub(super) key: RingKey,
 }
 
@@ -20,11 +22,11 @@ impl Service for Port {
     /// A peer can see a write before this node's watch does, and before the store has responded to it. Both the entry
     /// that the lifecycle keeps and the one in the local ring therefore count.
     fn identify(&self, wanted: u64) -> Result<(), Fault> {
-        let config = &self.instance.config;
-        let is_wanted = |entry: &Instance| *entry.addr == *config.addr && self.key.digest(&config.id, entry) == wanted;
-        let kept = self.instance.durable.lock().as_ref().map(|durable| durable.entry().clone());
-        let ring = self.instance.view.snapshot.load_full();
-        if kept.iter().chain(ring.desc().instances.get(config.id.as_str())).any(is_wanted) {
+        let Registration { id, addr, lifecycle, .. } = &self.instance;
+        let is_wanted = |entry: &Instance| *entry.addr == **addr && self.key.digest(id, entry) == wanted;
+        let kept = lifecycle.lock().as_ref().map(|durable| durable.entry().clone());
+        let ring = self.ring.snapshot.load_full();
+        if kept.iter().chain(ring.desc().instances.get(id.as_str())).any(is_wanted) {
             return Ok(());
         }
         Err(Fault::fixed(Kind::Unavailable, "the port belongs to another instance, ring or registration"))

@@ -10,14 +10,14 @@ use super::host::Supervisor;
 use super::identity::{RingKey, actor_number};
 use super::links::{Links, Route};
 use super::port::Port;
+use super::registration::Registration;
 use super::{Exchange, InstanceActorError, InstanceActors};
+use crate::actors::diagnostics::exit::Exit;
 use crate::actors::messages::mailbox::Mailbox;
 use crate::actors::messages::server::Server;
 use crate::actors::messages::sockets::Sockets;
 use crate::actors::messages::{InvalidSetting, Settings, Tasks};
-use crate::actors::ring::heartbeat::shared::HeartbeatShared;
 use crate::actors::ring::watcher::shared::RingShared;
-use crate::actors::supervision::exit::Exit;
 use crate::task::{self, watch};
 use crate::transport::ports::port_of;
 
@@ -28,7 +28,7 @@ pub(crate) struct Setup {
     pub(crate) port: Option<u16>,
     pub(crate) ring: Arc<RingShared>,
     /// `None` if the node only reads the ring.
-    pub(crate) instance: Option<Arc<HeartbeatShared>>,
+    pub(crate) instance: Option<Registration>,
     pub(crate) sockets: Arc<Sockets>,
     pub(crate) exit: watch::Receiver<Option<Exit>>,
 }
@@ -95,7 +95,7 @@ impl Setup {
     }
 
     /// Opens the instance's port, unless another of its actors has.
-    async fn open_port(&self, instance: &Arc<HeartbeatShared>, tasks: &Tasks) -> Result<(), InvalidSetting> {
+    async fn open_port(&self, instance: &Registration, tasks: &Tasks) -> Result<(), InvalidSetting> {
         self.validate()?;
         self.sockets.check_protection(&self.settings)?;
         let actors = &instance.actors;
@@ -103,7 +103,7 @@ impl Setup {
         if let Some(other) = actors.slots.iter().find(|slot| slot.number == number && slot.name != self.name) {
             return Err(("name", format!("has the same hash as {:?}; choose another", other.name)));
         }
-        let port = self.port.or_else(|| port_of(&instance.config.addr));
+        let port = self.port.or_else(|| port_of(&instance.addr));
         let port = port.ok_or_else(|| ("port", "is not set, and node.address has none".to_owned()))?;
 
         let opened = actors.port_number.get_or_try_init(|| self.serve(instance, port, tasks)).await?;
@@ -114,14 +114,14 @@ impl Setup {
         Ok(())
     }
 
-    async fn serve(&self, instance: &Arc<HeartbeatShared>, port: u16, tasks: &Tasks) -> Result<u16, InvalidSetting> {
+    async fn serve(&self, instance: &Registration, port: u16, tasks: &Tasks) -> Result<u16, InvalidSetting> {
         let listener = self.sockets.listen(None, Some(port)).await.map_err(|failure| {
             let advice = "If another server uses that port, set port to one that is free on all instances. The host of \
                           node.address must be an address of this machine";
             ("port", format!("{failure}. {advice}"))
         })?;
         let server = Server {
-            service: Port { instance: instance.clone(), key: self.key() },
+            service: Port { instance: instance.clone(), ring: self.ring.clone(), key: self.key() },
             sockets: self.sockets.clone(),
             tasks: tasks.clone(),
             max_bytes: self.settings.max_bytes,

@@ -6,8 +6,8 @@ use annulus_core::swim::{ExchangeId, Input, UnconfirmedLeave};
 use annulus_core::wire::Keyring;
 
 use super::{INBOUND, Membership};
-use crate::actors::membership::keys::{KeyChangeError, LabelCheck};
-use crate::actors::membership::metadata::MetaError;
+use crate::actors::protocol::keys::{KeyChangeError, LabelCheck};
+use crate::actors::protocol::metadata::MetaError;
 use crate::actors::protocol::{
     ChangeKeys, CheckLabel, CheckLeave, DropTransferred, GossipNow, JoinOutcome, JoinSeeds, LeaveCluster, Reconnect,
     SetMeta, SetSeeds, StreamRequest,

@@ -16,10 +16,10 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::members::Members;
+use super::rejected_peers::{RejectedPeers, describe_label};
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-use crate::actors::diagnostics::rejected_peers::{RejectedPeers, describe_label};
 use crate::config::ReadyWithoutSeeds;
 
 /// Maximum seed problems reported individually.

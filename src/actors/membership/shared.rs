@@ -13,8 +13,8 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::rejected_peers::RejectedPeers;
 use crate::actors::diagnostics::events::EventHub;
-use crate::actors::diagnostics::rejected_peers::RejectedPeers;
 use crate::actors::membership::keys::WireOptions;
 use crate::actors::membership::members::Members;
 use crate::actors::membership::seed_tracker::{DnsStats, SeedContext, SeedStatus, SeedTracker};

@@ -10,7 +10,7 @@ use tracing::Span;
 
 use super::handler::{Outcome, ShardMessage, Target};
 use super::scope::{Handling, Scope, Scoped};
-use crate::actors::pump::take;
+use crate::actors::downcast::take;
 
 pub(crate) fn call_actor<A, M>(target: Target<'_>, message: M) -> Option<Outcome<M::Result>>
 where

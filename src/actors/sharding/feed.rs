@@ -12,8 +12,8 @@ use futures_util::StreamExt as _;
 use super::epoch_file;
 use super::registry::Registry;
 use super::table::Table;
+use crate::actors::diagnostics::exit::ended;
 use crate::actors::gossip::catch_up::Keys;
-use crate::actors::supervision::exit::ended;
 
 /// The shortest and the longest interval between two readings of the ring. Large rings change with every heartbeat.
 const MIN_RING_INTERVAL: Duration = Duration::from_millis(50);

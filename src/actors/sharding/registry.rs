@@ -13,11 +13,11 @@ use tokio::sync::Notify;
 
 use super::table::Table;
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::exit::Exit;
 use crate::actors::gossip::shared::GossipShared;
 use crate::actors::membership::members::Members;
 use crate::actors::membership::shared::MembershipShared;
 use crate::actors::migration::mirror::shared::MirrorShared;
-use crate::actors::supervision::exit::Exit;
 use crate::config::Config;
 use crate::env::Env;
 use crate::stores::backend::SharedBackend;

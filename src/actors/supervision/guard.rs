@@ -23,6 +23,7 @@ use rand::RngExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::actors::diagnostics::death::Death;
 use crate::env::Env;
 use crate::task;
 
@@ -73,40 +74,6 @@ pub enum ActorState {
 
 impl ActorState {
     const ALL: [Self; 5] = [Self::Running, Self::Restarting, Self::Escalated, Self::Stopped, Self::Failed];
-}
-
-/// Why an actor died.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "kind", content = "message", rename_all = "lowercase")]
-pub enum Death {
-    /// The actor panicked. Contains the panic message.
-    Panic(String),
-    /// The actor stopped itself while the node was still running.
-    Stop,
-    /// The supervisor restarted the actor because a sibling died too often.
-    Sibling,
-}
-
-impl Death {
-    /// Returns the label value used in `annulus_actor_restarts_total`.
-    #[must_use]
-    pub const fn reason(&self) -> &'static str {
-        match self {
-            Self::Panic(_) => "panic",
-            Self::Stop => "stop",
-            Self::Sibling => "sibling",
-        }
-    }
-}
-
-impl std::fmt::Display for Death {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Panic(message) => write!(f, "it panicked: {message}"),
-            Self::Stop => f.write_str("it stopped itself"),
-            Self::Sibling => f.write_str("a sibling actor failed too often"),
-        }
-    }
 }
 
 /// The shared status of one actor. Survives restarts.

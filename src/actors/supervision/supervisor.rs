@@ -16,11 +16,10 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::exit::Exit;
-use super::guard::{
-    ActorState, ChildEvent, ChildStatus, Control, Death, Decision, Guarded, ignore_panic, panic_message,
-};
+use super::guard::{ActorState, ChildEvent, ChildStatus, Control, Decision, Guarded, ignore_panic, panic_message};
+use crate::actors::diagnostics::death::Death;
 use crate::actors::diagnostics::events::{EventHub, NodeEvent};
+use crate::actors::diagnostics::exit::Exit;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::protocol::drillable;

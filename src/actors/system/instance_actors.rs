@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 
 use super::System;
-use crate::actors::ring::heartbeat::shared::HeartbeatShared;
+use crate::actors::heartbeat::shared::HeartbeatShared;
 
 impl System {
     /// Stops the actors of all rings concurrently. Returns a description of each failure.

@@ -13,21 +13,21 @@ use annulus_core::ring::{ClockOffset, HealthClock, InstanceState, RingOptions, R
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
+use super::isolated_ring::JoinedRing;
 use super::spawner::Spawner;
 use crate::actors::diagnostics::events::EventHub;
-use crate::actors::diagnostics::isolated_ring::JoinedRing;
+use crate::actors::heartbeat::hand_over::InstanceOptions;
+use crate::actors::heartbeat::read_only::ReadOnlyFile;
+use crate::actors::heartbeat::shared::{HeartbeatShared, LifecycleMetrics, OwnInstance};
+use crate::actors::heartbeat::tokens_file;
+use crate::actors::heartbeat::transfers::Transfers;
+use crate::actors::heartbeat::{Heartbeat, reports};
 #[cfg(feature = "messages")]
 use crate::actors::instances::OwnActors;
 use crate::actors::membership::members::Members;
 use crate::actors::membership::shared::MembershipShared;
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::migration::multi_store::Shadow;
-use crate::actors::ring::heartbeat::hand_over::InstanceOptions;
-use crate::actors::ring::heartbeat::read_only::ReadOnlyFile;
-use crate::actors::ring::heartbeat::shared::{HeartbeatShared, LifecycleMetrics, OwnInstance};
-use crate::actors::ring::heartbeat::tokens_file;
-use crate::actors::ring::heartbeat::transfers::Transfers;
-use crate::actors::ring::heartbeat::{Heartbeat, reports};
 use crate::actors::ring::watcher::shadow::ShadowRing;
 use crate::actors::ring::watcher::shared::{RingLinks, RingShared, RingSource};
 use crate::actors::ring::watcher::{RingWatcher, write_check};
@@ -249,7 +249,7 @@ fn start_heartbeat(
             last_error: None,
         }),
         events: events.clone(),
-        durable: Mutex::new(None),
+        durable: Arc::default(),
         unregisters: AtomicBool::new(ring.unregister_on_shutdown),
         transfers,
         exit: spawner.tree.exit(),

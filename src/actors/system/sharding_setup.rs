@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::spawner::Spawner;
+use crate::actors::diagnostics::exit::ended;
 use crate::actors::sharding::Sharder;
 use crate::actors::sharding::registry::Registry;
-use crate::actors::supervision::exit::ended;
 use crate::task;
 
 pub(super) fn start_on_demand(spawner: Spawner, registry: Arc<Registry>) {

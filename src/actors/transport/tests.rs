@@ -13,9 +13,10 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
 
 use super::*;
+use crate::actors::diagnostics::death::Death;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::run_local;
-use crate::actors::supervision::guard::{self, ChildEvent, ChildStatus, Death, RestartPolicy};
+use crate::actors::supervision::guard::{self, ChildEvent, ChildStatus, RestartPolicy};
 use crate::transport::{BoxFuture, Counters, InboundPacket, MemoryNetwork, MemoryTransport, Stream};
 
 const US: &str = "10.0.0.1:7946";

@@ -3,8 +3,8 @@
 use annulus_core::wire::Key;
 use serde::{Deserialize, Serialize};
 
-use crate::actors::membership::keys::KeyChangeError;
 use crate::actors::protocol::ChangeKeys;
+use crate::actors::protocol::keys::KeyChangeError;
 use crate::actors::supervision::ask::{AskError, ask_once};
 use crate::node::Node;
 

@@ -11,9 +11,10 @@ use annulus_core::swim::ForeignLabels;
 use annulus_core::wire::{Label, PacketOptions};
 use serde::{Deserialize, Serialize};
 
-use crate::actors::membership::keys::{LabelCheck, WireOptions};
+use crate::actors::membership::keys::WireOptions;
 use crate::actors::membership::members::Members;
 use crate::actors::protocol::CheckLabel;
+use crate::actors::protocol::keys::LabelCheck;
 use crate::actors::supervision::ask::{AskError, ask_once};
 use crate::node::{LabelError, Node};
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::actors::membership::metadata::MetaError;
 use crate::actors::protocol::SetMeta;
+use crate::actors::protocol::metadata::MetaError;
 use crate::actors::supervision::ask::{AskError, ask};
 use crate::node::Node;
 

@@ -15,9 +15,9 @@ use annulus_core::sharding::ShardingStatus;
 
 use super::{Sample, Value};
 use crate::actors::diagnostics::disclosure::Disclosure;
+use crate::actors::heartbeat::shared::HeartbeatShared;
 use crate::actors::membership::members::Members;
 use crate::actors::membership::seed_tracker::DnsStats;
-use crate::actors::ring::heartbeat::shared::HeartbeatShared;
 use crate::actors::ring::partitions::shared::PartitionRingShared;
 use crate::actors::system::System;
 use crate::actors::transport::TransportShared;

@@ -7,7 +7,7 @@ use futures_core::Stream;
 use futures_util::{StreamExt, stream};
 
 use super::RingHandle;
-use crate::actors::ring::heartbeat::range_change::RangeChange;
+use crate::actors::heartbeat::range_change::RangeChange;
 
 impl RingHandle {
     /// Returns the key ranges for which this node's instance is a replica, regardless of its health. The list is empty

@@ -15,7 +15,8 @@ use tokio::task::coop::{Unconstrained, unconstrained};
 
 use super::StopShard;
 use super::host::ShardHost;
-use crate::actors::pump::{Running, take};
+use crate::actors::downcast::take;
+use crate::actors::pump::Running;
 
 /// The response to [`StopShard`]. It is ready once it was sent, even if the task has used up tokio's budget.
 pub(super) type Reply = Shared<Unconstrained<oneshot::Receiver<()>>>;

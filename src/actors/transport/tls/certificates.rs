@@ -17,9 +17,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use parking_lot::Mutex;
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::exit::Exit;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-use crate::actors::supervision::exit::Exit;
 use crate::config::{
     ConfigProblem, ConfigReport, ConsulConfig, EtcdConfig, HttpConfig, MemberlistConfig, format_duration,
 };

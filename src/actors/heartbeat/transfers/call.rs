@@ -8,9 +8,9 @@ use annulus_core::ring::lifecycle::Lifecycle;
 use annulus_core::ring::{RingInstance, Transfer, TransferPlan};
 use parking_lot::Mutex;
 
+use crate::actors::heartbeat::hand_over::ShardSizes;
 #[cfg(feature = "messages")]
 use crate::actors::instances::{InstanceActorError, InstanceActors, OwnActors};
-use crate::actors::ring::heartbeat::hand_over::ShardSizes;
 
 /// Shard sizes, by tenant.
 pub(super) type TenantSizes = BTreeMap<String, usize>;

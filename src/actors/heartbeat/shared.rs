@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 use super::read_only::ReadOnlyFile;
 use super::transfers::Transfers;
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::exit::Exit;
 #[cfg(feature = "messages")]
-use crate::actors::instances::OwnActors;
+use crate::actors::instances::{OwnActors, registration::Registration};
 use crate::actors::membership::members::Members;
 use crate::actors::membership::shared::JoinState;
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::ring::watcher::shared::RingShared;
-use crate::actors::supervision::exit::Exit;
 use crate::env::Env;
 use crate::histogram::Histogram;
 use crate::task::watch;
@@ -83,7 +83,7 @@ pub(crate) struct HeartbeatShared {
     pub(crate) has_runtime_file: bool,
     pub(crate) own: ArcSwap<OwnInstance>,
     pub(crate) events: EventHub,
-    pub(crate) durable: Mutex<Option<LifecycleDurable>>,
+    pub(crate) durable: Arc<Mutex<Option<LifecycleDurable>>>,
     /// Whether the next shutdown removes the instance from the ring.
     pub(crate) unregisters: AtomicBool,
     /// The callback from `NodeBuilder::try_hand_over`, with its progress.
@@ -121,6 +121,17 @@ impl HeartbeatShared {
             return Some("the node shut down before the instance had registered".to_owned());
         }
         self.actors.missing().map(|name| format!("the application has not started the actor {name:?} yet"))
+    }
+
+    /// Returns the instance as its actors need it.
+    #[cfg(feature = "messages")]
+    pub(crate) fn registration(&self) -> Registration {
+        Registration {
+            id: self.config.id.clone(),
+            addr: self.config.addr.clone(),
+            lifecycle: self.durable.clone(),
+            actors: self.actors.clone(),
+        }
     }
 
     /// Returns `count`, or 0 once the instance has left.

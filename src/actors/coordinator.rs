@@ -7,7 +7,6 @@
 mod announce;
 pub(crate) mod gates;
 mod leader;
-pub(crate) mod order;
 pub(crate) mod shared;
 
 use std::sync::Arc;

@@ -12,11 +12,11 @@ use annulus_core::wire::message::NodeName;
 use annulus_core::wire::{Label, WireError};
 use parking_lot::Mutex;
 
-use super::events::EventHub;
-use super::problem_code::ProblemCode;
-use super::problems::Severity;
-use super::report_limiter::{PROBLEM_TTL, PeerReportLimiter};
-use crate::actors::membership::keys::WireOptions;
+use super::keys::WireOptions;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::actors::diagnostics::problems::Severity;
+use crate::actors::diagnostics::report_limiter::{PROBLEM_TTL, PeerReportLimiter};
 
 /// Recently rejected peers.
 #[derive(Debug)]

@@ -12,8 +12,8 @@ use annulus_core::ring::{InstanceState, Operation, Snapshot};
 use tokio::time::{Instant, timeout};
 
 use super::own_state::LEAVING_VISIBLE_TIMEOUT;
-use crate::actors::ring::heartbeat::reports;
-use crate::actors::ring::heartbeat::shared::HeartbeatShared;
+use crate::actors::heartbeat::reports;
+use crate::actors::heartbeat::shared::HeartbeatShared;
 
 /// The delays after failed calls. A change of the ring ends a delay early.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use annulus_core::wording::list_names;
 
-use super::problem_code::ProblemCode;
-use super::problems::Severity;
+use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::shared::MembershipShared;
 use crate::actors::ring::watcher::shared::RingShared;
 

@@ -12,9 +12,9 @@ use annulus_core::wire::message::NodeName;
 use annulus_core::wording::list;
 use arc_swap::ArcSwap;
 
-use super::events::EventHub;
-use super::problem_code::ProblemCode;
-use super::problems::Severity;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::members::Members;
 use crate::actors::ring::watcher::shared::RingShared;
 

@@ -9,8 +9,8 @@ use annulus_core::kv::{CasAction, StoreError, Value};
 
 use super::announce;
 use super::gates::CHECK_INTERVAL;
-use super::order::GuideOrder;
 use super::shared::{GuideShared, STORE_TIMEOUT};
+use crate::actors::protocol::order::GuideOrder;
 use crate::actors::protocol::{CompareStores, ParityResult, SetGoal};
 use crate::actors::supervision::ask::ask_once;
 

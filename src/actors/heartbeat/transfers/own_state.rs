@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use annulus_core::ring::InstanceState;
 
-use crate::actors::ring::heartbeat::shared::HeartbeatShared;
+use crate::actors::heartbeat::shared::HeartbeatShared;
 
 /// Maximum wait for the local ring to show the instance as leaving. A Consul watch polls once a second.
 pub(super) const LEAVING_VISIBLE_TIMEOUT: Duration = Duration::from_secs(3);
