@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use annulus::Node;
 use annulus::http::{Api, Method, in_process};
-use annulus::kv::{CasAction, Value};
+use annulus::kv::Value;
+use annulus_core::kv::CasAction;
 use annulus_testkit::cluster::fleet::{self, RING, RING_KEY};
 use annulus_testkit::measure::large_ring;
 use annulus_testkit::measure::samples::{Samples, time};

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use annulus::Node;
 use annulus::config::{Config, RingConfig};
-use annulus::env::Env;
-use annulus::transport::MemoryNetwork;
+use annulus::internal::Env;
+use annulus::internal::transport::MemoryNetwork;
 use annulus_testkit::cluster::simulation::{Heartbeats, LargeCluster};
 use annulus_testkit::measure::process_stats::cpu_seconds;
 use annulus_testkit::measure::samples::Samples;

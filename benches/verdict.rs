@@ -8,7 +8,8 @@
 use std::time::Instant;
 
 use annulus::clock::Now;
-use annulus::ring::{Instance, InstanceState, RingOptions, Snapshot};
+use annulus::ring::{InstanceState, RingOptions, Snapshot};
+use annulus_core::ring::Instance;
 use annulus_testkit::measure::large_ring;
 use annulus_testkit::measure::samples::Samples;
 use annulus_testkit::measure::table::Table;

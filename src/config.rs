@@ -3,7 +3,7 @@
 //! The **static** configuration ([`Config`]) is read once at startup. It comes from a file (YAML, TOML or JSON),
 //! environment variables (`ANNULUS__SECTION__KEY`) and `--set section.key=value`, in increasing order of precedence.
 //! The **runtime** configuration ([`RuntimeConfig`]) is a small file that is reloaded every few seconds. It switches a
-//! running node from one store to another (see [`runtime`]).
+//! running node from one store to another.
 //!
 //! Loading is strict, so that a typo is found at startup and not in the middle of a migration. Unknown keys, values of
 //! the wrong type and invalid combinations are rejected. The error names the source, the key, the reason and the fix.
@@ -55,21 +55,20 @@ use std::time::Duration;
 pub use annulus_core::kv::{StoreKind, StoreName};
 pub use annulus_core::ring::{LookupStrategy, MergeStrategy, Placement};
 pub use annulus_core::swim::NodeRole;
-pub use annulus_core::swim::{Networks, NotANetwork};
 pub use annulus_core::wire::Compression;
 
 mod builder;
 pub(crate) mod consul_environment;
 pub(crate) mod consul_key;
-pub mod dskit;
+pub(crate) mod dskit;
 mod error;
 pub(crate) mod interfaces;
 mod load;
 mod masking;
-pub mod profile;
-pub mod reference;
+mod profile;
+pub(crate) mod reference;
 mod report;
-pub mod runtime;
+pub(crate) mod runtime;
 mod schema;
 mod sections;
 pub(crate) mod spread_minimizing;
@@ -77,7 +76,7 @@ pub(crate) mod state_file;
 pub(crate) mod store_address;
 pub(crate) mod store_names;
 mod text;
-mod units;
+pub(crate) mod units;
 pub(crate) mod validate;
 mod yaml_writer;
 
@@ -85,10 +84,10 @@ pub(crate) use self::load::layer::edit_distance;
 
 pub use builder::ConfigBuilder;
 pub use error::{ConfigError, ConfigProblem, FileError, Origin};
-pub use load::{Loaded, Loader, Row, nested};
+pub use load::{Loaded, Loader, nested};
 pub use profile::Profile;
 pub use report::ConfigReport;
-pub use runtime::{MultiKvConfig, Poll, RuntimeConfig, RuntimeError, RuntimeLoader};
+pub use runtime::{MultiKvConfig, RuntimeConfig};
 use schema::section;
 pub use sections::kv::{ConsulConfig, EtcdConfig, KvConfig, TwoStores};
 pub use sections::memberlist::{
@@ -96,8 +95,8 @@ pub use sections::memberlist::{
 };
 pub use sections::partition_rings::PartitionRingConfig;
 pub use sections::rings::{RingConfig, TokenStrategy};
-pub use text::MAX_FILE_BYTES;
-pub use units::{ByteSize, DurationError, SECRET_MASK, Secret, format_duration, parse_duration};
+pub use units::{ByteSize, Secret};
+pub(crate) use units::{format_duration, parse_duration};
 
 /// Key prefix under which every node stores maps of JSON values. Operators and scripts can use these keys over HTTP
 /// without writing a codec.

@@ -42,8 +42,8 @@
 
 #[cfg(feature = "actix-web")]
 pub mod actix;
-mod api;
-mod auth;
+pub(crate) mod api;
+pub(crate) mod auth;
 #[cfg(feature = "axum")]
 pub mod axum;
 mod call;
@@ -52,9 +52,9 @@ mod handlers;
 mod pages;
 mod peer_client;
 mod response;
-mod route;
+pub(crate) mod route;
 pub mod server;
-mod sse;
+pub(crate) mod sse;
 mod state;
 mod store_fields;
 pub mod types;
@@ -62,13 +62,10 @@ mod until_ready;
 
 pub use ::http::Method;
 
-pub use self::api::{Api, MAX_BODY};
+pub use self::api::Api;
 pub use self::auth::admin::Admin;
 pub use self::auth::caller::{Caller, in_process};
-pub use self::auth::token::{AdminError, TokenError, token_of};
+pub use self::auth::token::AdminError;
 pub use self::response::{Body, Response};
-pub use self::route::{ROUTES, Route};
 pub use self::server::{ServeError, Server, bind, serve};
-#[doc(hidden)]
-pub use self::sse::KEEP_ALIVE;
 pub use self::until_ready::{UntilReady, Waiting};

@@ -174,17 +174,18 @@ mod actors;
 pub mod config;
 #[cfg(feature = "_client")]
 mod connector;
-pub mod env;
+mod env;
 mod histogram;
 #[cfg(feature = "http")]
 pub mod http;
 #[cfg(feature = "messages")]
 pub mod instances;
+#[doc(hidden)]
+pub mod internal;
 mod manual;
 pub mod node;
 #[cfg(feature = "_inspect")]
-#[doc(hidden)]
-pub mod readers;
+mod readers;
 #[cfg(feature = "routing")]
 pub mod routing;
 pub mod sharding;
@@ -194,13 +195,8 @@ mod task;
 pub mod testing;
 mod text_file;
 mod tls;
-pub mod transport;
+mod transport;
 
-#[cfg(feature = "durable")]
-#[doc(hidden)]
-pub use crate::actors::disk::opening::read_disk;
-#[doc(hidden)]
-pub use config::consul_key::refusal as consul_key_refusal;
 pub use config::{Config, JSON_PREFIX};
 pub use node::{
     Exit, Exposition, Fault, HandOver, HandOverReason, LeaveReport, MetricsFormat, Node, NodeBuilder, NodeCollector,
@@ -218,60 +214,54 @@ pub mod clock {
 
 /// The key-value store: typed access, ready-made mergeable values, and the traits for custom value types.
 pub mod kv {
-    pub use annulus_core::kv::Writer;
     pub use annulus_core::kv::laws;
     pub use annulus_core::kv::{
-        Admitted, BoxFuture, CasAction, CasFn, CasOutcome, CborCodec, Changed, Codec, CodecError, Codecs, Counter,
-        Decide, Entry, FailedServer, InvalidStoreName, Joined, KeyChange, Known, Kv, LwwMap, LwwRegister, LwwSet,
-        LwwValue, MergeMap, MergeValue, Mergeable, PrefixWatch, Refused, SharedStore, Store, StoreError, StoreKind,
-        StoreName, TypeMismatch, UpdateError, Value, ValueError, ValueSize, Watch,
+        CasOutcome, Changed, Codec, CodecError, Counter, Entry, InvalidStoreName, KeyChange, Kv, LwwMap, LwwRegister,
+        LwwSet, LwwValue, MergeMap, MergeValue, Mergeable, Panicked, PrefixWatch, Refused, SharedStore, Store,
+        StoreError, StoreKind, StoreName, TypeMismatch, UpdateError, Value, Watch, Writer,
     };
     pub use annulus_core::names::UnknownName;
 }
 
 /// The status, stages and decisions of a migration between two stores.
 pub mod migration {
-    pub use annulus_core::guide::{Ack, Break, Countdown, Epoch, EpochId, Fleet, Patience, Stage, Step, UnknownStage};
+    pub use annulus_core::guide::{Ack, Break, Countdown, Epoch, EpochId, Fleet, Stage, Step};
     pub use annulus_core::migration::data_loss::DataLoss;
     pub use annulus_core::migration::retirement::{Retirement, StoreUse};
     pub use annulus_core::migration::{
         BackfillStatus, Blocker, FlipVerdict, Gate, GateState, LargeValue, MigrationStatus, Objection, ParityReport,
-        ParitySummary, PendingFlip, Phase, Progress, RestoreStatus, Rollback, ValueParity,
+        ParitySummary, PendingFlip, Phase, RestoreStatus, Rollback, ValueParity,
     };
     pub use annulus_core::ring::parity::{Fields, Heartbeats, Ids, RingParity, Sides};
 
-    pub use crate::actors::migration::mirror::progress::MigrationProgress;
-    pub use crate::node::inventory::{Capacity, Inventory};
     pub use crate::node::resolve::{Keep, Resolution, ResolveError, StoreChange};
 }
 
-/// The ring as it is stored, the snapshots that lookups read, and lookup results.
+/// The snapshots that lookups read, their results, and plans for changes of a ring.
 pub mod ring {
     pub use annulus_core::ring::{
-        Availability, Balance, Batch, CallError, Desc, Heartbeat, Instance, InstanceCounts, InstanceState, KeyRange,
-        LookupStrategy, MergeStrategy, Operation, Owner, Placement, Plan, PlanError, PlannedChange, PlannedInstance,
-        Quorum, RangeMove, Replicas, ReplicationSet, Rest, RingCodec, RingError, RingInstance, RingOptions, Shard,
-        Shift, Snapshot, Strategy, Transfer, UnknownOperation, key_hash,
+        Balance, Batch, CallError, Desc, InstanceState, KeyRange, LookupStrategy, MergeStrategy, Operation, Owner,
+        Placement, Plan, PlanError, PlannedChange, PlannedInstance, Quorum, RangeMove, Replicas, ReplicationSet, Rest,
+        RingError, RingInstance, RingOptions, Shard, Shift, Snapshot, Transfer, key_hash,
     };
 
     /// Partition rings, in which keys belong to partitions and each partition has one or more owning instances.
     pub mod partition {
         pub use annulus_core::ring::partition::{
-            OwnerHealth, OwnerState, Partition, PartitionError, PartitionOwner, PartitionReplicas, PartitionRing,
-            PartitionRingCodec, PartitionRingDesc, PartitionShard, PartitionState, UnknownPartitionState,
+            OwnerHealth, PartitionError, PartitionReplicas, PartitionRing, PartitionShard, PartitionState,
         };
     }
 }
 
-/// Members of the gossip cluster, and settings of the SWIM membership protocol.
+/// Members of the gossip cluster.
 pub mod swim {
-    pub use annulus_core::swim::{Detour, ForeignLabels, HeardLabels, Member, NodeRole, Place, ProbeWay, SwimConfig};
+    pub use annulus_core::swim::{Member, NodeRole, ProbeWay};
     pub use annulus_core::wire::{MemberState, NodeName};
 }
 
-/// Cluster labels, encryption keys and compression for gossip messages.
+/// Encryption keys and compression for gossip messages.
 pub mod wire {
-    pub use annulus_core::wire::{Compression, Key, KeyError, Label};
+    pub use annulus_core::wire::{Compression, Key, KeyError};
 }
 
 /// A guide to embedding a node in your service. This module contains only documentation.

@@ -36,7 +36,7 @@ mod disclosure;
 pub(crate) mod durability;
 mod error;
 mod events;
-mod gossip;
+pub(crate) mod gossip;
 mod guide;
 pub(crate) mod inventory;
 mod metrics;
@@ -62,9 +62,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use self::builder::NodeBuilder;
-pub use self::error::{CompareError, JoinError, LabelError, NotReady, ReadOnlyError, UnknownActor, WaitError};
+pub use self::error::{CompareError, JoinError, NotReady, ReadOnlyError, UnknownActor, WaitError};
 pub use self::gossip::keys::KeyStatus;
-pub use self::gossip::labels::{LabelPlan, LabelStatus, LabelStep};
 pub use self::guide::{GuideError, GuideLog, GuideOrder, GuideStatus, GuidedMove};
 pub use self::metrics::{Exposition, MetricsFormat, NodeCollector};
 pub use self::partition_ring::{PartitionRingHandle, PartitionRingStatus, PartitionStatus};
@@ -96,7 +95,6 @@ pub use crate::actors::config_watcher::RuntimeView;
 pub use crate::actors::diagnostics::death::Death;
 pub use crate::actors::diagnostics::events::NodeEvent;
 pub use crate::actors::diagnostics::exit::Exit;
-pub use crate::actors::diagnostics::explanation::{Explanation, Explanations, UnknownCode};
 pub use crate::actors::diagnostics::problem_code::ProblemCode;
 pub use crate::actors::diagnostics::problems::{Problem, Severity};
 pub use crate::actors::heartbeat::range_change::RangeChange;
@@ -104,7 +102,6 @@ pub use crate::actors::heartbeat::shared::OwnInstance;
 pub use crate::actors::heartbeat::transfers::{HandOver, HandOverReason};
 pub use crate::actors::membership::members::{Members, ZoneStatus};
 pub use crate::actors::membership::seed_tracker::SeedStatus;
-pub use crate::actors::migration::mirror::history::{MigrationHistory, MirrorSample, PastStep};
 pub use crate::actors::protocol::Fault;
 pub use crate::actors::protocol::keys::KeyChangeError;
 pub use crate::actors::protocol::metadata::MetaError;
@@ -113,6 +110,7 @@ pub use crate::actors::ring::watcher::shadow::{Mismatch, ShadowStatus};
 pub use crate::actors::supervision::guard::ActorState;
 pub use crate::actors::system::LeaveReport;
 pub use crate::actors::system::error::StartError;
+pub use crate::transport::{BindError, BindErrorKind};
 
 /// Maximum attempts to reload the runtime config if the watcher restarts during the request.
 const MAX_RELOAD_ATTEMPTS: u32 = 3;
@@ -283,6 +281,7 @@ impl Node {
     }
 
     /// Returns the node's registered codecs.
+    #[doc(hidden)]
     #[must_use]
     pub fn codecs(&self) -> Arc<Codecs> {
         self.system.codecs.clone()
@@ -336,6 +335,7 @@ impl Node {
     ///
     /// The requested changes may still be in progress on return. For example, a flip may be waiting for its gates. Use
     /// [`Node::wait_for_migration`] to wait for it.
+    #[doc(hidden)]
     pub async fn reload_runtime_config(&self) -> Option<Arc<RuntimeView>> {
         let watcher = self.system.read_runtime_config.clone()?;
         // Ignoring the error is safe. If the watcher crashed, it reloads the files when it restarts. If the node has

@@ -39,8 +39,8 @@ use std::time::Duration;
 #[cfg(feature = "messages")]
 pub use annulus_core::sharding::frame::MessageErrorKind;
 pub use annulus_core::sharding::{
-    BalancingStatus, InstanceShards, LeaseParticipant, LeaseStatus, MAX_SHARDS, Origin, Peer, ShardState, ShardStatus,
-    ShardTable, ShardingCounters, ShardingEvent, ShardingStatus, StopReason,
+    BalancingStatus, InstanceShards, LeaseParticipant, LeaseStatus, Origin, Peer, ShardState, ShardStatus,
+    ShardingCounters, ShardingEvent, ShardingStatus, StopReason,
 };
 
 pub use self::actix_shards::{ActorsBuilder, StopShard};

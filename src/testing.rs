@@ -79,8 +79,7 @@ use annulus_core::wire::message::MemberState;
 
 pub use self::conformance::{ConformanceError, Violation, check_backend};
 #[cfg(feature = "durable")]
-#[doc(hidden)]
-pub use crate::env::device::Device;
+use crate::env::device::Device;
 pub use crate::stores::memory::backend::MemoryBackend;
 
 /// The name of the ring that every node joins by default.

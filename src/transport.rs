@@ -11,7 +11,7 @@
 //! [`PacketQueue`], and bytes read from streams by [`io::ReadLimits`] and [`ByteBudget`].
 //!
 //! ```
-//! use annulus::transport::{Limits, NetTransport, Transport};
+//! use annulus::internal::transport::{Limits, NetTransport, Transport};
 //!
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
 //! let ours = NetTransport::bind(&["127.0.0.1".parse().unwrap()], 0, Limits::default())?;

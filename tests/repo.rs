@@ -69,6 +69,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ),
             ("env", &["clock"]),
             ("histogram", &[]),
+            ("internal", &["actors", "config", "env", "http", "readers", "stores", "transport"]),
             ("manual", &[]),
             ("task", &[]),
             ("text_file", &[]),
@@ -311,7 +312,9 @@ fn check_order(source: &str, module: &str, layers: &[&str]) -> usize {
 /// Returns the file of a module in `root`, and those of its children.
 fn files_of(root: &Path, module: &str) -> Vec<PathBuf> {
     let mut files = vec![root.join(module).with_extension("rs")];
-    collect(&root.join(module), &mut files);
+    if root.join(module).is_dir() {
+        collect(&root.join(module), &mut files);
+    }
     files
 }
 

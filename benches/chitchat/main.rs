@@ -15,7 +15,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use annulus::config::parse_duration;
+use annulus::internal::parse_duration;
 use annulus_core::swim::push_pull_interval;
 use annulus_testkit::measure::fleet::{FleetProcess, build_rust_peer};
 use annulus_testkit::measure::process_stats::{Process, has_namespaces, in_namespace};

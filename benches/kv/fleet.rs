@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use annulus::config::{Compression, Profile, RingConfig, TransportKind};
-use annulus::kv::{CasAction, Value as Stored};
-use annulus::ring::{Desc, RingCodec};
+use annulus::kv::Value as Stored;
+use annulus::ring::Desc;
 use annulus::{Config, Node, Operation};
+use annulus_core::kv::CasAction;
+use annulus_core::ring::RingCodec;
 use annulus_testkit::measure::fleet::{WAIT_TIMEOUT, live_count, node_config, seed};
 use annulus_testkit::measure::large_ring;
 use annulus_testkit::measure::process_stats::{Memory, cpu_seconds, loopback};

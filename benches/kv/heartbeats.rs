@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use annulus::Node;
 use annulus::clock::Now;
-use annulus::kv::{CasAction, Value};
+use annulus::kv::Value;
 use annulus::ring::Desc;
+use annulus_core::kv::CasAction;
 use annulus_testkit::measure::large_ring::{self, with_heartbeat};
 use anyhow::{Context, Result};
 use tokio::time::MissedTickBehavior;

@@ -31,7 +31,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use annulus::config::parse_duration;
+use annulus::internal::parse_duration;
 use annulus_testkit::measure::process_stats;
 use annulus_testkit::peers::go;
 use anyhow::{Context, Result, ensure};

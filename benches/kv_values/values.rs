@@ -2,8 +2,8 @@
 
 use annulus::clock::Now;
 use annulus::kv::{Codec as _, Mergeable as _, Value as Stored};
-use annulus::ring::{Desc, RingCodec};
-use annulus_core::ring::{MergeStrategy, RingRules};
+use annulus::ring::Desc;
+use annulus_core::ring::{MergeStrategy, RingCodec, RingRules};
 use annulus_testkit::measure::large_ring;
 use annulus_testkit::measure::timing::nanos;
 use anyhow::{Context, Result};

@@ -14,7 +14,7 @@ use std::process::Command;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use annulus::config::parse_duration;
+use annulus::internal::parse_duration;
 use annulus_testkit::child_process::ChildGuard;
 use annulus_testkit::measure::fleet::FleetProcess;
 use annulus_testkit::measure::process_stats::in_namespace;

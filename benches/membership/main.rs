@@ -32,7 +32,7 @@ mod runs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use annulus::config::parse_duration;
+use annulus::internal::parse_duration;
 use annulus_core::swim::push_pull_interval;
 use anyhow::Result;
 use clap::{Args, Parser, ValueEnum};

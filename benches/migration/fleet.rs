@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 
 use annulus::clock::Now;
 use annulus::config::RingConfig;
-use annulus::kv::{CasAction, StoreKind, Value as Stored};
+use annulus::kv::{StoreKind, Value as Stored};
 use annulus::migration::Gate;
-use annulus::ring::{Desc, Instance};
+use annulus::ring::Desc;
 use annulus::{Config, Node, Operation, RingHandle};
+use annulus_core::kv::CasAction;
+use annulus_core::ring::Instance;
 use annulus_testkit::cluster::runtime_file::{FLIPPED, MIRROR};
 use annulus_testkit::measure::fleet::{Commands, WAIT_TIMEOUT, live_count, migrate_from_consul, node_config, seed};
 use anyhow::{Context, Result, bail, ensure};

@@ -35,7 +35,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use annulus::config::parse_duration;
+use annulus::internal::parse_duration;
 use anyhow::{Context, Result};
 use clap::{Args, Parser};
 use serde_json::json;

@@ -1,7 +1,8 @@
 //! Benchmarks a partition ring that has one partition per instance, with that instance's tokens.
 
 use annulus::ring::Desc;
-use annulus::ring::partition::{Partition, PartitionRing, PartitionRingDesc, PartitionState};
+use annulus::ring::partition::{PartitionRing, PartitionState};
+use annulus_core::ring::partition::{Partition, PartitionRingDesc};
 use annulus_testkit::measure::large_ring::scramble;
 use annulus_testkit::measure::timing::nanos;
 use serde_json::{Value, json};
@@ -10,7 +11,7 @@ use crate::workload::{SHARD, TENANTS, tenants};
 
 /// Returns a partition ring with one partition per instance.
 pub(crate) fn desc(instances: &Desc) -> PartitionRingDesc {
-    let partition = |(id, one): (&std::sync::Arc<str>, &annulus::ring::Instance)| {
+    let partition = |(id, one): (&std::sync::Arc<str>, &annulus_core::ring::Instance)| {
         let tokens = one.tokens.clone();
         let state = PartitionState::Active;
         let number = id.rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or_default();

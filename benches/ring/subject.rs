@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use annulus::config::{PartitionRingConfig, StoreKind};
-use annulus::kv::{CasAction, Value};
+use annulus::kv::Value;
 use annulus::ring::partition::PartitionState;
 use annulus::{Node, PartitionRingHandle, RingHandle};
+use annulus_core::kv::CasAction;
 use annulus_testkit::cluster::fleet::{self, RING, RING_KEY, WAIT_TIMEOUT};
 use annulus_testkit::measure::large_ring;
 use anyhow::{Context, Result};

@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use annulus::Node;
-use annulus::sharding::{OwnedShard, ShardTable, Sharding};
+use annulus::sharding::{OwnedShard, Sharding};
 use annulus::testing::{Cluster, RING};
+use annulus_core::sharding::ShardTable;
 use annulus_testkit::measure::samples::Samples;
 use annulus_testkit::measure::table::Table;
 use anyhow::{Result, ensure};

@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
-use annulus::config::parse_duration;
+use annulus::internal::parse_duration;
 use clap::error::ErrorKind;
 use clap::{Command, Parser};
 

@@ -216,7 +216,7 @@ impl NodeArgs {
             Some(file) => {
                 let text = crate::input::text(Some(file), annulus_core::text::MAX_SECRET_BYTES)
                     .context("the token file is unusable")?;
-                let token = annulus::http::token_of(&text)
+                let token = annulus::internal::token_of(&text)
                     .with_context(|| format!("the token file {} is unusable", file.display()))?;
                 Some(token.to_owned())
             }

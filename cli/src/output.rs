@@ -11,7 +11,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::{LazyLock, Once};
 use std::time::{Duration, SystemTime};
 
-use annulus::config::format_duration;
+use annulus::internal::format_duration;
 use annulus::migration::Rollback;
 use annulus_core::escape::{printable, printable_json};
 use serde::Serialize;

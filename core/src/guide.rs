@@ -63,7 +63,7 @@ pub use self::coordinator::{
     Adopted, Coordinator, CoordinatorConfig, Decision, MirrorSettings, NotStarted, Order, Proposal,
     check_not_rolling_back, check_sequence,
 };
-pub use self::epoch::{Epoch, EpochId, Stage, Step, UnknownStage, starts_another};
+pub use self::epoch::{Epoch, EpochId, Stage, Step, starts_another};
 pub use self::follower::{Follower, FollowerState};
 pub use self::gates::reached;
 pub use self::last_check::LastCheck;

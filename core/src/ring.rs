@@ -71,7 +71,7 @@ pub use health::clock::HealthClock;
 pub use health::clock_offset::{ClockEstimate, ClockOffset, Offsets};
 pub use health::sightings::Sightings;
 pub use lifecycle::{Edit, Input, Lifecycle, LifecycleConfig, LifecycleDurable, Output};
-pub use lookup::operation::{Operation, UnknownOperation};
+pub use lookup::operation::Operation;
 pub use lookup::options::{LookupStrategy, RingOptions};
 pub use lookup::placement::Placement;
 pub use lookup::ranges::{KeyRange, RangeMove, Shift};

@@ -5,7 +5,7 @@
 //! of the configuration reference, and the hint shown when an Annulus file contains a dskit key.
 //!
 //! ```
-//! use annulus::config::dskit::{Converter, Program};
+//! use annulus::internal::dskit::{Converter, Program};
 //!
 //! let theirs = "memberlist: { join_members: [gossip-ring:7946], compression_enabled: false }";
 //! let ours = Converter::new(Program::Mimir).text(theirs).convert()?;
@@ -36,7 +36,6 @@ mod mapping;
 mod programs;
 mod rings;
 #[cfg(feature = "_inspect")]
-#[doc(hidden)]
 pub mod running;
 mod settings;
 mod translate;

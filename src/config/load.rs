@@ -308,6 +308,7 @@ impl Sources {
 
 impl Loaded {
     /// Returns every key with its value and origin, in the order of the reference.
+    #[doc(hidden)]
     #[must_use]
     pub fn rows(&self) -> Vec<Row> {
         leaves(&self.config)

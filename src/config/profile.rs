@@ -26,6 +26,7 @@ pub enum Profile {
 
 impl Profile {
     /// Returns the profile's settings.
+    #[doc(hidden)]
     #[must_use]
     pub fn settings(self) -> SwimConfig {
         match self {

@@ -64,6 +64,7 @@ impl RuntimeConfig {
     /// # Errors
     ///
     /// Returns a [`RuntimeError`] if the content is invalid. `file` is used only in the error.
+    #[doc(hidden)]
     pub fn parse(bytes: &[u8], file: &Path) -> Result<Self, RuntimeError> {
         Ok(document::Document::parse(&document::decode(bytes, file)?, file, &[])?.into_config())
     }

@@ -19,7 +19,7 @@ use annulus_core::text::TextError;
 use super::error::{ConfigProblem, FileError};
 
 /// Maximum size of a static configuration file: 1 MiB.
-pub const MAX_FILE_BYTES: u64 = 1 << 20;
+pub(super) const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Maximum nesting depth.
 pub(super) const MAX_DEPTH: usize = 64;

@@ -151,7 +151,7 @@ impl<'de> Deserialize<'de> for ByteSize {
 ///
 /// # Errors
 ///
-/// Returns a [`DurationError`] if the text is malformed or uses months or years.
+/// Fails if the text is malformed or uses months or years.
 pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     let text = text.trim();
     if let Some(hint) = unit_hint(text) {

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::time::SystemTime;
 
 /// The storage under a node's file of values. Annulus's own tests implement it to simulate faults, and it may change.
-#[doc(hidden)]
 #[cfg_attr(not(feature = "testing"), allow(unreachable_pub))]
 pub trait Device: Debug + Send + Sync {
     /// Writes to a file, like `pwrite`.

@@ -4,4 +4,4 @@ pub(super) mod admin;
 pub(super) mod caller;
 pub(super) mod hosts;
 pub(super) mod session;
-pub(super) mod token;
+pub(crate) mod token;

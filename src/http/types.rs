@@ -18,13 +18,14 @@ pub use self::store::{
     CatchUp, Deleted, GossipedMessage, Imported, Messages, MessagesForgotten, StoreChange, StoreEntry, StoreKeys,
     Written,
 };
+pub use crate::actors::diagnostics::explanation::{Explanation, Explanations};
 pub use crate::node::backup::import::capacity::ImportCapacity;
 pub use crate::node::backup::import::{ImportOutcome, ImportedKey};
 pub use crate::node::durability::Durability;
+pub use crate::node::gossip::labels::{LabelPlan, LabelStatus, LabelStep};
 pub use crate::node::{
-    ActorStatus, Explanation, Explanations, Fault, GuideLog, GuideOrder, GuideStatus, GuidedMove, InstanceStatus,
-    KeyStatus, LabelPlan, LabelStatus, LabelStep, PartitionRingStatus, PartitionStatus, Preflight, Problem, RingStatus,
-    RuntimeView, SeedStatus, Severity, ShadowStatus, ZoneStatus,
+    ActorStatus, Fault, GuideLog, GuideOrder, GuideStatus, GuidedMove, InstanceStatus, KeyStatus, PartitionRingStatus,
+    PartitionStatus, Preflight, Problem, RingStatus, RuntimeView, SeedStatus, Severity, ShadowStatus, ZoneStatus,
 };
 pub use crate::node::{DeadInstance, Health, Notice, RingVerdict, Verdict};
 pub use annulus_core::kv::gossip::MessageWay;

@@ -68,6 +68,7 @@ impl NodeBuilder {
     }
 
     /// Sets the source of time and randomness, for simulations. See [`Env::simulated`]. Default: the operating system.
+    #[doc(hidden)]
     pub fn env(mut self, env: Env) -> Self {
         self.env = env;
         self
@@ -96,6 +97,7 @@ impl NodeBuilder {
 
     /// Replaces the UDP and TCP sockets with another transport, such as an endpoint of a
     /// [`MemoryNetwork`](crate::transport::MemoryNetwork).
+    #[doc(hidden)]
     pub fn transport(mut self, transport: Arc<dyn Transport>) -> Self {
         self.transport = Some(transport);
         self
@@ -152,6 +154,7 @@ impl NodeBuilder {
     /// Consul agent on port 8600. Default: the system's servers.
     ///
     /// Requires the feature `dns-srv`.
+    #[doc(hidden)]
     #[cfg(feature = "dns-srv")]
     pub fn dns_server(mut self, server: SocketAddr) -> Self {
         self.dns_server = Some(server);

@@ -5,6 +5,6 @@ mod catch_up;
 pub(super) mod confirm;
 pub(super) mod disks;
 pub(super) mod keys;
-pub(super) mod labels;
+pub(crate) mod labels;
 pub(super) mod metadata;
 mod tally;

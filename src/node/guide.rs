@@ -109,6 +109,7 @@ impl Node {
 
     /// Returns the time left in the current step of the guided migration. Returns `None` unless this node is the leader
     /// and the step can time out.
+    #[doc(hidden)]
     #[must_use]
     pub fn guide_countdown(&self) -> Option<Countdown> {
         self.system.guide.as_ref()?.0.countdown()
@@ -126,6 +127,7 @@ impl Node {
 
     /// Returns a summary of the guided migration that this node takes part in. Returns `None` if guided migration is
     /// disabled, has not started or was aborted.
+    #[doc(hidden)]
     #[must_use]
     pub fn guided_move(&self) -> Option<GuidedMove> {
         let (shared, _) = self.system.guide.as_ref()?;

@@ -69,6 +69,7 @@ impl Node {
     ///
     /// # Errors
     /// Returns the store's error if a request fails repeatedly.
+    #[doc(hidden)]
     pub async fn inventory(&self) -> Option<Result<Inventory, StoreError>> {
         let shared = self.system.mirror.clone()?;
         let config = &self.system.config;

@@ -51,6 +51,7 @@ impl Node {
 
     /// Returns the recent migration steps and mirror lag samples since this node started, or `None` if `kv.store` is
     /// not `multi`.
+    #[doc(hidden)]
     #[must_use]
     pub fn migration_history(&self) -> Option<MigrationHistory> {
         self.system.mirror.as_ref().map(|shared| shared.history.read())
@@ -72,6 +73,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails like [`Node::parity`].
+    #[doc(hidden)]
     pub async fn parity_with_all_keys(&self) -> Option<Result<Arc<ParityReport>, CompareError>> {
         self.compare(CompareStores { all_keys: true }).await
     }
@@ -90,6 +92,7 @@ impl Node {
     }
 
     /// Returns the progress of this node's work on all keys, or `None` if `kv.store` is not `multi`.
+    #[doc(hidden)]
     #[must_use]
     pub fn migration_progress(&self) -> Option<MigrationProgress> {
         self.system.mirror.as_ref().map(|shared| shared.all_progress())
@@ -114,6 +117,7 @@ impl Node {
     ///
     /// # Errors
     /// Returns the store's error if the listing fails.
+    #[doc(hidden)]
     pub async fn unmirrored_keys(&self) -> Option<Result<Vec<String>, StoreError>> {
         let shared = self.system.mirror.as_ref()?;
         let primary = shared.view.load().primary;

@@ -374,6 +374,7 @@ impl RingHandle {
     }
 
     /// Like [`RingHandle::status`], but also lists the tokens of every instance.
+    #[doc(hidden)]
     #[must_use]
     pub fn status_with_tokens(&self) -> RingStatus {
         let snapshot = self.snapshot();

@@ -114,6 +114,7 @@ impl ShardRouter {
     }
 
     /// Returns the current owners of all shards. Use it for many lookups in a row.
+    #[doc(hidden)]
     #[must_use]
     pub fn table(&self) -> Arc<ShardTable> {
         self.table.owners.load_full()

@@ -6,19 +6,6 @@
 //! Writes are conditional on the `ModifyIndex` that was read, so concurrent writes are never lost. Consul does not
 //! merge values. By default a removed entry is therefore dropped without a tombstone, as the Grafana databases expect
 //! of a ring in Consul. See [`ConsulOptions::keep_tombstones`] to change this.
-//!
-//! ```no_run
-//! use annulus::kv::{Codecs, Store};
-//! use annulus::stores::consul::{ConsulOptions, ConsulStore};
-//! use std::sync::Arc;
-//!
-//! # async fn example() -> Result<(), annulus::kv::StoreError> {
-//! let config = ConsulOptions { host: "consul.internal:8500".to_owned(), ..ConsulOptions::default() };
-//! let store = ConsulStore::new(config, Arc::new(Codecs::default()))?;
-//! println!("{:?}", store.list("collectors/").await?);
-//! # Ok(())
-//! # }
-//! ```
 
 mod backend;
 mod bulk;
@@ -29,6 +16,7 @@ mod http;
 mod raw;
 mod rejected_names;
 mod staleness;
+pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "consul-tls")]
@@ -37,26 +25,18 @@ mod token;
 mod watch;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::kv::{Codecs, StoreError, StoreKind};
+use annulus_core::kv::StoreKind;
 use annulus_core::rate::Rate;
 
 pub use self::backend::ConsulBackend;
 use super::backend::Consistency;
 use super::remote::Tombstones;
-use super::remote::delegate::delegate_store;
-use super::remote::store::{RemoteStore, Settings};
-use super::timed::Latencies;
+use super::remote::store::Settings;
 use crate::config::{ConsulConfig, Secret};
-use crate::env::Env;
-use crate::task::Spawner;
 
-/// Consul's default limit on the size of a value, in bytes.
-pub const VALUE_LIMIT: usize = 512 * 1024;
-
-/// Connection and retry settings for a [`ConsulStore`].
+/// Connection and retry settings for Consul.
 #[derive(Clone, Debug)]
 pub struct ConsulOptions {
     /// The host and port of the HTTP API, its URL, or a Unix socket such as `unix:///run/consul.sock`. An `https://`
@@ -97,7 +77,7 @@ pub struct ConsulOptions {
     pub watch_burst_size: u32,
     /// The maximum delay before retrying a compare-and-swap after a conflict. The actual delay is random. Default: 1 s.
     pub cas_retry_delay: Duration,
-    /// The number of compare-and-swap attempts before [`StoreError::Conflict`] is returned. Zero counts as 1. Default:
+    /// The number of compare-and-swap attempts before a conflict is returned. Zero counts as 1. Default:
     /// 10.
     pub max_cas_retries: u32,
     /// Whether to write tombstones to Consul. If `false`, removed entries are simply absent, as other programs that
@@ -197,51 +177,3 @@ impl ConsulOptions {
         }
     }
 }
-
-/// A [`Store`](crate::kv::Store) backed by Consul. Operations must be called, and watches polled, within a tokio
-/// runtime.
-///
-/// Consul does not return the `ModifyIndex` of a write, so the store reads it afterwards. The version in
-/// [`CasOutcome::Written`](crate::kv::CasOutcome::Written) may therefore belong to an immediately following write.
-/// After a join or a ring heartbeat, the store skips that read, and the version is only a lower bound.
-///
-/// After Consul is restored from an older snapshot, a watch's versions keep increasing from the last one delivered.
-#[derive(Debug)]
-pub struct ConsulStore {
-    store: RemoteStore,
-    backend: Arc<ConsulBackend>,
-}
-
-impl ConsulStore {
-    /// Creates a store for the configured address. It connects on first use.
-    ///
-    /// # Errors
-    /// Returns [`StoreError::Unavailable`] if the host, token, timeout or TLS settings are invalid.
-    pub fn new(config: ConsulOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
-        Self::new_in(Env::default(), None, config, codecs)
-    }
-
-    /// Like `new`, but uses the clock of `env`, and runs its watches through `home`.
-    pub(crate) fn new_in(
-        env: Env,
-        home: Option<Spawner>,
-        config: ConsulOptions,
-        codecs: Arc<Codecs>,
-    ) -> Result<Arc<Self>, StoreError> {
-        let settings = config.store_settings();
-        let backend = Arc::new(ConsulBackend::for_store(env.clone(), config, None, codecs.clone())?);
-        Ok(Arc::new(Self { store: RemoteStore::new(env, backend.clone(), settings, codecs, home), backend }))
-    }
-
-    /// Returns the certificate files if the store uses TLS.
-    pub(crate) fn tls_files(&self) -> Option<Arc<dyn crate::tls::Reload>> {
-        self.backend.client.http.connector.files()
-    }
-
-    /// Returns the histograms of Consul request durations.
-    pub(crate) fn times(&self) -> Arc<Latencies> {
-        self.backend.times.clone()
-    }
-}
-
-delegate_store!(ConsulStore);

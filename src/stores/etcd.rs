@@ -8,19 +8,6 @@
 //!
 //! etcd does not merge values. By default a removed entry is dropped without a tombstone. See
 //! [`EtcdOptions::keep_tombstones`] to change this.
-//!
-//! ```no_run
-//! use annulus::kv::{Codecs, Store};
-//! use annulus::stores::etcd::{EtcdOptions, EtcdStore};
-//! use std::sync::Arc;
-//!
-//! # async fn example() -> Result<(), annulus::kv::StoreError> {
-//! let config = EtcdOptions { endpoints: vec!["etcd.internal:2379".to_owned()], ..EtcdOptions::default() };
-//! let store = EtcdStore::new(config, Arc::new(Codecs::default()))?;
-//! println!("{:?}", store.list("collectors/").await?);
-//! # Ok(())
-//! # }
-//! ```
 
 mod backend;
 mod channel;
@@ -29,6 +16,7 @@ pub(crate) mod cluster_check;
 mod endpoint;
 mod error;
 mod proto;
+pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "etcd-tls")]
@@ -36,24 +24,16 @@ mod tls;
 mod watch;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::kv::{Codecs, StoreError, StoreKind};
+use annulus_core::kv::StoreKind;
 
 pub use self::backend::EtcdBackend;
 use super::remote::Tombstones;
-use super::remote::delegate::delegate_store;
-use super::remote::store::{RemoteStore, Settings};
+use super::remote::store::Settings;
 use crate::config::{EtcdConfig, Secret};
-use crate::env::Env;
-use crate::task::Spawner;
 
-/// etcd's default limit on the size of a request, in bytes. Besides the value, a write request contains the key twice
-/// and less than 200 bytes of overhead.
-pub const REQUEST_LIMIT: usize = 3 * 512 * 1024;
-
-/// Connection and retry settings for an [`EtcdStore`].
+/// Connection and retry settings for etcd.
 #[derive(Clone, Debug)]
 pub struct EtcdOptions {
     /// The host and port, or the URL, of each server. The store uses one server until it fails, then moves to the next.
@@ -76,10 +56,10 @@ pub struct EtcdOptions {
     /// How long a watch may be idle before it probes the server, and also the timeout of that probe. A hung server is
     /// detected within twice this time. Default: 10 s.
     pub watch_patience: Duration,
-    /// The number of compare-and-swap attempts before [`StoreError::Conflict`] is returned. Zero counts as 1. Default:
+    /// The number of compare-and-swap attempts before a conflict is returned. Zero counts as 1. Default:
     /// 10.
     pub max_retries: u32,
-    /// The servers' `--max-request-bytes`. The limit for a value is slightly lower. Default: [`REQUEST_LIMIT`], which
+    /// The servers' `--max-request-bytes`. The limit for a value is slightly lower. Default: 1.5 MiB, which
     /// is etcd's default.
     pub max_request_bytes: usize,
     /// The maximum delay before retrying a compare-and-swap after a conflict. The actual delay is random. Default: 1 s.
@@ -117,7 +97,7 @@ impl Default for EtcdOptions {
             request_timeout: Duration::from_secs(10),
             watch_patience: Duration::from_secs(10),
             max_retries: 10,
-            max_request_bytes: REQUEST_LIMIT,
+            max_request_bytes: store::REQUEST_LIMIT,
             cas_retry_delay: Duration::from_secs(1),
             keep_tombstones: false,
             left_timeout: Duration::from_secs(5 * 60),
@@ -162,42 +142,3 @@ impl EtcdOptions {
         }
     }
 }
-
-/// A [`Store`](crate::kv::Store) backed by etcd. Operations must be called, and watches polled, within a tokio runtime.
-///
-/// Versions are etcd revisions. After etcd is restored from an older backup, a watch's versions keep increasing from
-/// the last one delivered.
-#[derive(Debug)]
-pub struct EtcdStore {
-    store: RemoteStore,
-    backend: Arc<EtcdBackend>,
-}
-
-impl EtcdStore {
-    /// Creates a store for the configured servers. It connects on first use.
-    ///
-    /// # Errors
-    /// Returns [`StoreError::Unavailable`] if the settings are invalid.
-    pub fn new(config: EtcdOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
-        Self::new_in(Env::default(), None, config, codecs)
-    }
-
-    /// Like `new`, but uses the clock of `env`, and runs its watches through `home`.
-    pub(crate) fn new_in(
-        env: Env,
-        home: Option<Spawner>,
-        config: EtcdOptions,
-        codecs: Arc<Codecs>,
-    ) -> Result<Arc<Self>, StoreError> {
-        let settings = config.store_settings();
-        let backend = Arc::new(EtcdBackend::new(config)?);
-        Ok(Arc::new(Self { store: RemoteStore::new(env, backend.clone(), settings, codecs, home), backend }))
-    }
-
-    /// Returns the certificate files if the store uses TLS.
-    pub(crate) fn tls_files(&self) -> Option<Arc<dyn crate::tls::Reload>> {
-        self.backend.client.rpc().dialer.files()
-    }
-}
-
-delegate_store!(EtcdStore);

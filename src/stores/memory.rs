@@ -45,6 +45,7 @@ impl Memory {
     }
 
     /// Returns a client of this store that uses the given codecs.
+    #[doc(hidden)]
     #[must_use]
     pub fn store(&self, codecs: Arc<Codecs>) -> SharedStore {
         self.store_in(Env::default(), codecs)

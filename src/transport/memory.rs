@@ -5,7 +5,7 @@
 //! until their deadline, and open streams stall until the network heals.
 //!
 //! ```
-//! use annulus::transport::{MemoryNetwork, Transport};
+//! use annulus::internal::transport::{MemoryNetwork, Transport};
 //!
 //! let network = MemoryNetwork::new();
 //! let a = network.endpoint("10.0.0.1:7946".parse().unwrap());

@@ -15,7 +15,7 @@ fn read(path: &str) -> String {
 #[test]
 fn released_routes_exist() {
     let mut facts = Facts::new();
-    for route in annulus::http::ROUTES {
+    for route in annulus::internal::ROUTES {
         facts.extend(route.methods().split(", ").map(|method| format!("{method} {}", route.path)));
     }
     assert_compatible("routes", &facts);
@@ -29,7 +29,7 @@ fn released_configuration_keys_keep_their_defaults_and_choices() {
     let loaded = Config::loader().file(file.path()).load().unwrap();
     let mut facts: Facts = loaded.rows().iter().map(|row| format!("{} = {}", row.key, row.value)).collect();
     // The reference is generated from the table that the loader uses, and each entry's type lists the choices.
-    let reference = annulus::config::reference::markdown();
+    let reference = annulus::internal::configuration_reference();
     for entry in entries(&reference) {
         // The baselines name the keys of a list's items without the list.
         let key = entry.name.split_once("[].").map_or(entry.name, |(_, key)| key);

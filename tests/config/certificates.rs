@@ -5,8 +5,9 @@ use std::fs;
 
 use annulus::Node;
 use annulus::config::{Config, StoreKind};
+use annulus::internal::EtcdStore;
 use annulus::kv::Store as _;
-use annulus::stores::etcd::{EtcdOptions, EtcdStore, EtcdTls};
+use annulus::stores::etcd::{EtcdOptions, EtcdTls};
 use annulus_testkit::certificates::{Authority, MemberFiles, days_ago, in_days};
 use annulus_testkit::checks::problems::{wait_for_problem, wait_until_cleared};
 use annulus_testkit::checks::store_scenarios::codecs;

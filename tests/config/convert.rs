@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use annulus::config::dskit::{Converted, Converter, Program};
 use annulus::config::{Compression, Config, Placement, RingConfig, StoreKind, TransportKind};
+use annulus::internal::dskit::{Converted, Converter, Program};
 
 const SEEDS: &str = "memberlist: {join_members: [seed]}\n";
 

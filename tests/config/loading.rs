@@ -5,11 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use annulus::config::dskit::{Converter, Program};
 use annulus::config::{
     ByteSize, Config, ConfigError, FileError, Loaded, Loader, MultiKvConfig, Origin, Profile, RingConfig,
-    RuntimeConfig, RuntimeError, StoreKind, StoreName, reference,
+    RuntimeConfig, StoreKind, StoreName, reference,
 };
+use annulus::internal::dskit::{Converter, Program};
+use annulus::internal::runtime::RuntimeError;
 use proptest::prelude::*;
 use tempfile::TempDir;
 

@@ -5,13 +5,12 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use annulus::Node;
-use annulus::config::dskit::{Converter, Program};
-use annulus::config::runtime::MAX_RUNTIME_FILE_BYTES;
 use annulus::config::{
-    Config, ConfigError, ConfigProblem, ConfigReport, FileError, MultiKvConfig, Poll, RuntimeConfig, RuntimeError,
-    RuntimeLoader, StoreName,
+    Config, ConfigError, ConfigProblem, ConfigReport, FileError, MultiKvConfig, RuntimeConfig, StoreName,
 };
 use annulus::http::Server;
+use annulus::internal::dskit::{Converter, Program};
+use annulus::internal::runtime::{MAX_RUNTIME_FILE_BYTES, Poll, RuntimeError, RuntimeLoader};
 use annulus_testkit::certificates::{Authority, MemberFiles, days_ago, in_days};
 use flate2::Compression;
 use flate2::write::GzEncoder;

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::config::{ByteSize, ConfigBuilder, PartitionRingConfig, RingConfig, Secret, StoreKind};
-use annulus::http::{Api, Caller, Method, ROUTES, Route, ServeError, in_process, types};
+use annulus::http::{Api, Caller, Method, ServeError, in_process, types};
+use annulus::internal::transport::MemoryNetwork;
+use annulus::internal::{ROUTES, Route};
 use annulus::ring::partition::{PartitionRing, PartitionState};
 use annulus::stores::memory::Memory;
-use annulus::transport::MemoryNetwork;
 use annulus::{Config, Node, http};
 use annulus_testkit::cluster::fleet::MIRROR;
 use annulus_testkit::{page, wait_until};
@@ -364,8 +365,10 @@ async fn rings_are_served_under_both_the_api_and_page_paths() {
 
 #[tokio::test]
 async fn cortex_ring_shows_its_placement_and_names_readonly_instances() {
-    use annulus::kv::{CasAction, Value as Stored};
-    use annulus::ring::{Desc, Instance, InstanceState, Placement};
+    use annulus::kv::Value as Stored;
+    use annulus::ring::{Desc, InstanceState, Placement};
+    use annulus_core::kv::CasAction;
+    use annulus_core::ring::Instance;
 
     let cortex = ring("cx").with(|ring| ring.placement = Placement::Cortex);
     let served = served(config().ring_with(cortex)).await;
@@ -486,10 +489,10 @@ async fn partitions_are_shown_and_their_states_changed() {
 
     // Add an owner that is not in the instance ring, and remove it with the page's form.
     let add = Box::new(|stored: Option<&annulus::kv::Value>| {
-        use annulus::ring::partition::{PartitionOwner, PartitionRingDesc};
+        use annulus_core::ring::partition::{PartitionOwner, PartitionRingDesc};
         let mut ring = stored.unwrap().downcast_ref::<PartitionRingDesc>().unwrap().clone();
         ring.owners.insert("gone".into(), PartitionOwner { partition: 3, updated_timestamp: 1, ..Default::default() });
-        annulus::kv::CasAction::Write(annulus::kv::Value::new(ring))
+        annulus_core::kv::CasAction::Write(annulus::kv::Value::new(ring))
     });
     served.node.store().cas("collectors/ingester-partitions", add).await.unwrap();
     tokio::time::timeout(DEADLINE, ring.wait_until(|ring| ring.owners(3).len() == 2)).await.unwrap().unwrap();
@@ -840,7 +843,7 @@ async fn the_configuration_is_shown_without_its_secrets() {
     let served = served(config().with(secret)).await;
     let shown = served.ok("/config").await;
     assert_eq!((&shown["node"]["id"], &shown["kv"]["store"]), (&json!("n1"), &json!("inmemory")));
-    assert_eq!(shown["kv"]["consul"]["acl_token"], annulus::config::SECRET_MASK);
+    assert_eq!(shown["kv"]["consul"]["acl_token"], annulus::internal::SECRET_MASK);
     assert!(!shown.to_string().contains("hunter2"));
     served.end().await;
 }

@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use annulus::clock::Now;
 use annulus::http;
-use annulus::kv::{CasAction, StoreKind, Value};
-use annulus::ring::{Desc, Instance};
+use annulus::kv::{StoreKind, Value};
+use annulus::ring::Desc;
 use annulus::{JSON_PREFIX, Node};
+use annulus_core::kv::CasAction;
+use annulus_core::ring::Instance;
 use annulus_testkit::checks::json_map::set_entry;
 use annulus_testkit::cluster::fleet::{FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, two_stores, until};
 use annulus_testkit::measure::large_ring;

@@ -5,7 +5,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use annulus::config::{ByteSize, StoreKind};
-use annulus::http::{Api, Method, ROUTES, Response, bind, in_process, types};
+use annulus::http::{Api, Method, Response, bind, in_process, types};
+use annulus::internal::ROUTES;
 use annulus::kv::LwwMap;
 use annulus::node::{Preflight, Severity};
 use annulus::stores::memory::Memory;

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use annulus::swim::MemberState;
-use annulus::swim::SwimConfig;
+use annulus_core::swim::SwimConfig;
 use annulus_core::wire::{Compression, Label, PacketOptions};
 use annulus_testkit::peers::alertmanager::{Alertmanager, SID, V025, V028, swim_config};
 use annulus_testkit::peers::core_node::CoreNode;

@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus::ring::{CallError, Desc, Instance, Operation, RingOptions, Snapshot};
+use annulus::ring::{CallError, Desc, Operation, RingOptions, Snapshot};
+use annulus_core::ring::Instance;
 use annulus_testkit::peers::go;
 use annulus_testkit::skip_or_fail;
 use futures_util::FutureExt as _;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use annulus::Node;
-use annulus::swim::SwimConfig;
+use annulus_core::swim::SwimConfig;
 use annulus_testkit::cluster::fleet::{self, live_members};
 use annulus_testkit::peers::alertmanager::{self, Alertmanager};
 use annulus_testkit::peers::core_node::CoreNode;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use annulus::swim::MemberState;
-use annulus::swim::SwimConfig;
+use annulus_core::swim::SwimConfig;
 use annulus_core::wire::{Compression, Key, Keyring, Label, PacketOptions};
 use annulus_testkit::peers::core_node::CoreNode;
 use annulus_testkit::peers::failure_detection::DetectionTimes;

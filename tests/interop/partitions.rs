@@ -3,7 +3,8 @@
 //! Takes about 15 s: dskit checks its partitions once a second, and waits a second after a compare-and-swap conflict.
 
 use annulus::ring::Operation;
-use annulus::ring::partition::{PartitionError, PartitionRingDesc, PartitionState};
+use annulus::ring::partition::{PartitionError, PartitionState};
+use annulus_core::ring::partition::PartitionRingDesc;
 use annulus_testkit::cluster::fleet::{until, until_with_state};
 use annulus_testkit::cluster::mixed_partitions::{
     KEY, PartitionView, dskit, node, partitions, wait_for_partitions, wait_for_same_routing,

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use annulus::config::{Config, MemberlistConfig, ReadyWithoutSeeds, StoreKind};
-use annulus::transport::{MemoryNetwork, MemoryTransport, Transport};
+use annulus::internal::transport::{MemoryNetwork, MemoryTransport, Transport};
 use annulus::{Node, Problem, Severity};
 use annulus_core::wire::message::{Alive, Message, VSN, WireIp};
 use annulus_core::wire::{PacketOptions, encode_message, encode_packets};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::config::Config;
+use annulus::internal::transport::MemoryNetwork;
 use annulus::ring::InstanceState;
-use annulus::transport::MemoryNetwork;
 use annulus::{Exit, Node};
 use annulus_testkit::cluster::fleet::live_members;
 use tokio::task::LocalSet;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use annulus::config::MemberlistConfig;
-use annulus::node::{LabelPlan, LabelStep};
-use annulus::wire::Label;
+use annulus::http::types::{LabelPlan, LabelStep};
 use annulus::{Node, NodeEvent};
+use annulus_core::wire::Label;
 use annulus_testkit::checks::workload::Workload;
 use annulus_testkit::cluster::fleet::{Fleet, RING, id, live_members, member_state, ring_ids, until};
 use futures_util::{FutureExt, StreamExt as _};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use annulus::internal::transport::MemoryNetwork;
 use annulus::kv::LwwMap;
 use annulus::testing::Cluster;
-use annulus::transport::MemoryNetwork;
 use annulus::{JSON_PREFIX, Node};
 use annulus_testkit::checks::problems::problem;
 use annulus_testkit::faults::lossy::LossyTransport;

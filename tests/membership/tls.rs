@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use annulus::config::{Config, TlsMode, TransportKind};
+use annulus::internal::ConsulStore;
+use annulus::internal::transport::MemoryNetwork;
 use annulus::kv::Store as _;
-use annulus::stores::consul::{ConsulOptions, ConsulStore, ConsulTls};
-use annulus::transport::MemoryNetwork;
+use annulus::stores::consul::{ConsulOptions, ConsulTls};
 use annulus::{Node, NodeEvent};
 use annulus_testkit::certificates::{Authority, MemberFiles, days_ago, in_days};
 use annulus_testkit::checks::problems::{problem, wait_for_problem, wait_until_cleared};

@@ -7,10 +7,12 @@ use annulus::JSON_PREFIX;
 use annulus::clock::Now;
 use annulus::config::StoreKind;
 use annulus::http::types::{GuideOrder, GuideStatus, Preflight};
-use annulus::kv::{CasAction, LwwMap, Value};
+use annulus::kv::{LwwMap, Value};
 use annulus::migration::{Objection, Stage};
-use annulus::ring::{Desc, Instance};
+use annulus::ring::Desc;
 use annulus::testing::{BEGIN, Cluster};
+use annulus_core::kv::CasAction;
+use annulus_core::ring::Instance;
 use annulus_testkit::cluster::fleet::RING_KEY;
 use annulus_testkit::cluster::guided::{self, wait_for};
 

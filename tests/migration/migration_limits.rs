@@ -82,8 +82,9 @@ async fn deleted_key_is_not_resurrected_by_flips_or_queued_mirror_writes() {
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn value_too_large_for_consul_is_reported_before_mirroring_and_copied_once_it_fits() {
-    use annulus::kv::Codecs;
-    use annulus::stores::etcd::{EtcdOptions, EtcdStore};
+    use annulus::internal::EtcdStore;
+    use annulus::stores::etcd::EtcdOptions;
+    use annulus_core::kv::Codecs;
     use annulus_testkit::servers::etcd::Etcd;
 
     let Some((consul, etcd)) = Consul::start().zip(Etcd::start()) else { return };

@@ -3,8 +3,9 @@
 use annulus::kv::{Codec, StoreKind, StoreName, Value};
 use annulus::migration::{Phase, Rollback};
 use annulus::node::ShadowStatus;
-use annulus::ring::{Desc, RingCodec};
+use annulus::ring::Desc;
 use annulus::{Node, Operation, key_hash};
+use annulus_core::ring::RingCodec;
 use annulus_testkit::cluster::fleet::{
     FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, WIRED, two_stores, until, until_with_state,
 };

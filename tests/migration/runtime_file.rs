@@ -4,7 +4,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use annulus::config::runtime::CACHE_FILE;
+use annulus::internal::runtime::CACHE_FILE;
 use annulus::kv::{StoreKind, StoreName};
 use annulus::migration::MigrationStatus;
 use annulus::stores::memory::Memory;

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use annulus::clock::Now;
 use annulus::config::{Config, StoreKind};
-use annulus::kv::{Admitted, CasAction, Codec, CodecError, Known, Kv, LwwMap, Mergeable, StoreError, Value};
+use annulus::kv::{Codec, CodecError, Kv, LwwMap, Mergeable, StoreError, Value};
 use annulus::node::Exit;
 use annulus::{Node, NodeEvent, WaitError};
+use annulus_core::kv::{Admitted, CasAction, Known};
 use annulus_testkit::checks::json_map;
 use annulus_testkit::cluster::fleet::{
     Fleet, RING, WAIT_TIMEOUT, id, is_complete, two_stores, until, until_with_state,

@@ -142,7 +142,7 @@ async fn actor_crash_loop_fails_only_its_own_node_and_reports_the_cause() {
     doomed.stop().await;
     doomed.leave().await;
     let store = doomed.store();
-    let write = store.cas("annulus/kv/late", Box::new(|_| annulus::kv::CasAction::Keep));
+    let write = store.cas("annulus/kv/late", Box::new(|_| annulus_core::kv::CasAction::Keep));
     assert!(write.await.is_err(), "a stopped node must reject writes");
 
     for node in &fleet.nodes {

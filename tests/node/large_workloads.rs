@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use annulus::clock::Now;
 use annulus::config::StoreKind;
-use annulus::kv::{CasAction, CasOutcome, Codec, Codecs, LwwMap, StoreError, Value};
-use annulus::ring::{Desc, Instance, InstanceState, RingCodec, RingOptions, Snapshot};
+use annulus::kv::{CasOutcome, Codec, LwwMap, StoreError, Value};
+use annulus::ring::{Desc, InstanceState, RingOptions, Snapshot};
 use annulus::{JSON_PREFIX, Node, NodeEvent};
 use annulus_core::kv::gossip::{GossipConfig, GossipStore, Input, Output};
 use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::kv::types::lww_map::LWW_MAP_CODEC;
+use annulus_core::kv::{CasAction, Codecs};
+use annulus_core::ring::{Instance, RingCodec};
 use annulus_core::test_support::growth::assert_near_linear;
 use annulus_core::wire::message::StreamMessage;
 use annulus_core::wire::{PacketOptions, encode_request};

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use annulus::clock::Now;
 use annulus::config::{Config, RingConfig, StoreKind};
+use annulus::internal::transport::MemoryNetwork;
 use annulus::kv::{Counter, LwwMap, UpdateError, Writer};
 use annulus::node::{JoinError, MetaError};
 use annulus::ring::InstanceState;
 use annulus::swim::MemberState;
-use annulus::transport::MemoryNetwork;
 use annulus::{Exit, Fault, JSON_PREFIX, Node, NodeEvent, Operation, StartError, key_hash};
 use annulus_testkit::checks::json_map::{Map, set_entry};
 use annulus_testkit::cluster::fleet::{

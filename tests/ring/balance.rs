@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use annulus::ring::{Desc, Instance, Plan, RingOptions, Snapshot};
+use annulus::ring::{Desc, Plan, RingOptions, Snapshot};
+use annulus_core::ring::Instance;
 use annulus_core::ring::tokens::{balanced_tokens, random_tokens, spread_token_sets};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};

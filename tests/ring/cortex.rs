@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus::kv::{CasAction, Value};
+use annulus::kv::Value;
 use annulus::node::Health;
 use annulus::ring::{
-    Desc, Instance, InstanceState, Operation, Placement, Plan, PlannedChange, ReplicationSet, RingError, RingOptions,
-    Snapshot,
+    Desc, InstanceState, Operation, Placement, Plan, PlannedChange, ReplicationSet, RingError, RingOptions, Snapshot,
 };
 use annulus::testing::{Cluster, RING};
+use annulus_core::kv::CasAction;
+use annulus_core::ring::Instance;
 use serde::Deserialize;
 
 const NOW: Duration = Duration::from_secs(1000);

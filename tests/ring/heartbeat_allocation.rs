@@ -12,11 +12,13 @@ use std::alloc::System;
 use std::time::Duration;
 
 use annulus::config::StoreKind;
-use annulus::kv::{CasAction, Codec as _, Value};
-use annulus::ring::{Desc, RingCodec};
+use annulus::kv::{Codec as _, Value};
+use annulus::ring::Desc;
 use annulus::stores::memory::Memory;
 use annulus::testing::{Cluster, RING};
 use annulus::{Config, Node};
+use annulus_core::kv::CasAction;
+use annulus_core::ring::RingCodec;
 use annulus_testkit::cluster::fleet::{RING_KEY, two_stores};
 use annulus_testkit::measure::large_ring::{self, id, with_heartbeat};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};

@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use annulus::clock::Now;
 use annulus::config::Config;
-use annulus::config::runtime::{CACHE_FILE, load_last_good};
-use annulus::kv::{CasAction, StoreKind, StoreName, Value};
-use annulus::ring::{Desc, Instance};
+use annulus::internal::runtime::{CACHE_FILE, load_last_good};
+use annulus::kv::{StoreKind, StoreName, Value};
+use annulus::ring::Desc;
 use annulus::{Node, NodeEvent, NotReady, Operation, Severity};
+use annulus_core::kv::CasAction;
+use annulus_core::ring::Instance;
 use annulus_testkit::checks::problems::{problem, wait_for_problem, wait_until_cleared};
 use annulus_testkit::cluster::fleet::{
     self, FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, ring_text, two_stores, until, until_with_state,

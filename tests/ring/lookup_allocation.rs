@@ -6,10 +6,11 @@
 use std::hint::black_box;
 use std::sync::Arc;
 
-use annulus::kv::{CasAction, Value};
+use annulus::kv::Value;
 use annulus::routing::RouteLayer;
 use annulus::testing::{Cluster, RING};
 use annulus::{Operation, key_hash};
+use annulus_core::kv::CasAction;
 use annulus_testkit::cluster::fleet::{self, Fleet, RING_KEY, until};
 use annulus_testkit::measure::large_ring;
 use axum::body::Body;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use annulus::testing::{Cluster, ClusterBuilder, MemoryBackend};
-use annulus::wire::Label;
 use annulus::{Fault, Node, Problem};
+use annulus_core::wire::Label;
 use annulus_testkit::checks::problems::problem;
 
 const SECOND: Duration = Duration::from_secs(1);

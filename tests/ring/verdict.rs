@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::config::{LookupStrategy, PartitionRingConfig, RingConfig};
-use annulus::kv::{CasAction, StoreKind, Value};
+use annulus::kv::{StoreKind, Value};
 use annulus::node::Health;
-use annulus::ring::{Desc, Instance};
+use annulus::ring::Desc;
 use annulus::testing::{Cluster, RING};
 use annulus::{Node, NodeEvent, Operation};
+use annulus_core::kv::CasAction;
+use annulus_core::ring::Instance;
 use futures_util::{FutureExt, StreamExt};
 
 const MINUTE: Duration = Duration::from_secs(60);

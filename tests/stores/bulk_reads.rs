@@ -4,10 +4,11 @@ mod full_etcd;
 
 use std::sync::Arc;
 
+use annulus::internal::{ConsulStore, EtcdStore, VALUE_LIMIT};
 use annulus::kv::{SharedStore, StoreError};
 use annulus::stores::backend::{Backend, Consistency};
-use annulus::stores::consul::{ConsulBackend, ConsulOptions, ConsulStore, VALUE_LIMIT};
-use annulus::stores::etcd::{EtcdBackend, EtcdOptions, EtcdStore};
+use annulus::stores::consul::{ConsulBackend, ConsulOptions};
+use annulus::stores::etcd::{EtcdBackend, EtcdOptions};
 use annulus_testkit::checks::store_scenarios::{WAIT_TIMEOUT, codecs, set};
 use annulus_testkit::faults::proxy::{Fault, FaultProxy};
 use annulus_testkit::servers::consul::Consul;

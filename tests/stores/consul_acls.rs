@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use annulus::Node;
-use annulus::kv::{Codecs, SharedStore, StoreError, StoreKind, Value};
+use annulus::internal::ConsulStore;
+use annulus::kv::{SharedStore, StoreError, StoreKind, Value};
 use annulus::migration::{Gate, GateState};
-use annulus::stores::consul::{ConsulOptions, ConsulStore};
+use annulus::stores::consul::ConsulOptions;
+use annulus_core::kv::Codecs;
 use annulus_testkit::checks::problems::{wait_for_problem, wait_until_cleared};
 use annulus_testkit::checks::store_scenarios::{codecs, next, next_where, notes, set};
 use annulus_testkit::checks::store_suite::{self, Map};

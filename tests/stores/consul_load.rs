@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use annulus::clock::Now;
 use annulus::config::StoreKind;
-use annulus::kv::{CasAction, CasOutcome, Codecs, Store, StoreError, Value};
-use annulus::ring::{Desc, RingCodec};
-use annulus::stores::consul::{ConsulOptions, ConsulStore};
+use annulus::internal::ConsulStore;
+use annulus::kv::{CasOutcome, Store, StoreError, Value};
+use annulus::ring::Desc;
+use annulus::stores::consul::ConsulOptions;
+use annulus_core::kv::{CasAction, Codecs};
+use annulus_core::ring::RingCodec;
 use annulus_testkit::checks::store_scenarios::{codecs, read, set};
 use annulus_testkit::cluster::fleet::{Fleet, RING_KEY, until};
 use annulus_testkit::faults::proxy::{Fault, FaultProxy};

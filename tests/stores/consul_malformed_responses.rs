@@ -3,8 +3,9 @@
 
 use annulus::clock::Now;
 use annulus::config::StoreKind;
-use annulus::kv::{CasAction, LwwMap, StoreError, Value};
+use annulus::kv::{LwwMap, StoreError, Value};
 use annulus::{JSON_PREFIX, Node};
+use annulus_core::kv::CasAction;
 use annulus_testkit::checks::workload::Workload;
 use annulus_testkit::cluster::fleet::{Fleet, RING, RING_KEY, all_identities, assert_same_identities, until};
 use annulus_testkit::faults::proxy::{Fault, FaultProxy};

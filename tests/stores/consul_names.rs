@@ -1,7 +1,8 @@
 //! Consul is upgraded to a version that rejects a name under which it holds a value.
 
+use annulus::internal::ConsulStore;
 use annulus::kv::{SharedStore, StoreError};
-use annulus::stores::consul::{ConsulOptions, ConsulStore};
+use annulus::stores::consul::ConsulOptions;
 use annulus_testkit::checks::store_scenarios::{codecs, next, next_where, set};
 use annulus_testkit::faults::proxy::{Fault, FaultProxy};
 use annulus_testkit::servers::consul::Consul;

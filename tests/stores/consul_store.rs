@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::clock::Now;
-use annulus::kv::{CasAction, CasOutcome, SharedStore, Store, StoreError, Value};
-use annulus::stores::consul::{ConsulOptions, ConsulStore, VALUE_LIMIT};
+use annulus::internal::{ConsulStore, VALUE_LIMIT};
+use annulus::kv::{CasOutcome, SharedStore, Store, StoreError, Value};
+use annulus::stores::consul::ConsulOptions;
+use annulus_core::kv::CasAction;
 use annulus_testkit::checks::log::Log;
 use annulus_testkit::checks::notes::Notes;
 use annulus_testkit::checks::store_scenarios::{

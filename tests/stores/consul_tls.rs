@@ -5,8 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus::internal::ConsulStore;
 use annulus::kv::{Store as _, StoreError};
-use annulus::stores::consul::{ConsulOptions, ConsulStore, ConsulTls};
+use annulus::stores::consul::{ConsulOptions, ConsulTls};
 use annulus_testkit::checks::store_scenarios::{codecs, next, notes, set};
 use annulus_testkit::child_process::{clean_command, example};
 use annulus_testkit::servers::consul::{Consul, certificates};

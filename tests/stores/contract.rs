@@ -178,7 +178,8 @@ mod slow {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn value_too_large_for_the_secondary_is_reported_and_blocks_backfill_verification() {
-        use annulus::kv::{CasAction, Value};
+        use annulus::kv::Value;
+        use annulus_core::kv::CasAction;
         use annulus_testkit::cluster::fleet::{WAIT_TIMEOUT, until_with_state};
 
         let Some(consul) = annulus_testkit::servers::consul::Consul::start() else { return };

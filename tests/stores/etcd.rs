@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::clock::Now;
+use annulus::internal::{EtcdStore, REQUEST_LIMIT};
 use annulus::kv::{CasOutcome, SharedStore, Store, StoreError, Value};
-use annulus::stores::etcd::{EtcdOptions, EtcdStore, REQUEST_LIMIT};
+use annulus::stores::etcd::EtcdOptions;
 use annulus_testkit::checks::notes::Notes;
 use annulus_testkit::checks::store_scenarios::{
     self, WAIT_TIMEOUT, a_watch_begins_when_the_server_appears, a_watch_never_shows_less, codecs, forget, next,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use annulus::http::{Api, Method, in_process};
+use annulus::internal::transport::MemoryNetwork;
 use annulus::kv::LwwMap;
-use annulus::transport::MemoryNetwork;
 use annulus::{Config, JSON_PREFIX, Node};
 use annulus_testkit::cluster::fleet::until_with_state;
 use http_body_util::BodyExt as _;

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::clock::Now;
-use annulus::kv::{
-    CasAction, Codecs, KeyChange, Kv, LwwMap, SharedStore, StoreError, StoreKind, StoreName, Value, Watch,
-};
+use annulus::kv::{KeyChange, Kv, LwwMap, SharedStore, StoreError, StoreKind, StoreName, Value, Watch};
 use annulus::stores::memory::Memory;
+use annulus_core::kv::{CasAction, Codecs};
 use annulus_testkit::checks::store_suite::{self, Map, codecs};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};

@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use annulus::clock::Now;
-use annulus::kv::{Codecs, KeyChange, SharedStore, Value};
-use annulus::ring::{Desc, Instance, RingCodec};
-use annulus::stores::consul::{ConsulOptions, ConsulStore};
-use annulus::stores::etcd::{EtcdOptions, EtcdStore};
+use annulus::internal::{ConsulStore, EtcdStore};
+use annulus::kv::{KeyChange, SharedStore, Value};
+use annulus::ring::Desc;
+use annulus::stores::consul::ConsulOptions;
+use annulus::stores::etcd::EtcdOptions;
+use annulus_core::kv::Codecs;
+use annulus_core::ring::{Instance, RingCodec};
 use annulus_testkit::checks::store_scenarios::{WAIT_TIMEOUT, next, next_where};
 use annulus_testkit::servers::consul::Consul;
 use annulus_testkit::servers::etcd::Etcd;

@@ -2,8 +2,9 @@
 
 use annulus::Node;
 use annulus::config::{Config, ConfigError};
+use annulus::internal::ConsulStore;
 use annulus::kv::Store as _;
-use annulus::stores::consul::{ConsulOptions, ConsulStore};
+use annulus::stores::consul::ConsulOptions;
 use annulus_testkit::checks::store_scenarios::{WAIT_TIMEOUT, codecs};
 use annulus_testkit::faults::proxy::FaultProxy;
 use annulus_testkit::servers::consul::{Consul, certificates};

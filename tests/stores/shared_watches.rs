@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use annulus::internal::{ConsulStore, EtcdStore};
 use annulus::kv::{SharedStore, Watch};
-use annulus::stores::consul::{ConsulOptions, ConsulStore};
-use annulus::stores::etcd::{EtcdOptions, EtcdStore};
+use annulus::stores::consul::ConsulOptions;
+use annulus::stores::etcd::EtcdOptions;
 use annulus_testkit::checks::store_scenarios::{codecs, next, next_where, notes, set};
 use annulus_testkit::cluster::fleet::{Fleet, RING, until};
 use annulus_testkit::faults::proxy::{Fault, FaultProxy};

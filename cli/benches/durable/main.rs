@@ -23,7 +23,7 @@ mod unconfirmed;
 
 use std::time::{Duration, Instant};
 
-use annulus::config::parse_duration;
+use annulus::internal::parse_duration;
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
 

@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 
 use annulus::clock::Now;
 use annulus::kv::{Codec as _, Value};
-use annulus::ring::{Desc, RingCodec};
+use annulus::ring::Desc;
 use annulus_core::kv::pair::{KeyValuePair, append_state};
+use annulus_core::ring::RingCodec;
 use annulus_core::wire::{
     Compression, Label, MemberState, PacketOptions, PushNode, PushPull, StreamDecoder, StreamMessage, StreamSide, VSN,
     encode_reply,

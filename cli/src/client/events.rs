@@ -1,6 +1,6 @@
 //! Reads a node's stream of server-sent events.
 
-use annulus::http::KEEP_ALIVE;
+use annulus::internal::KEEP_ALIVE;
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;

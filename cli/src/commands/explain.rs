@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use annulus::node::{Explanation, Explanations};
+use annulus::http::types::{Explanation, Explanations};
 use anyhow::anyhow;
 use clap::Args;
 

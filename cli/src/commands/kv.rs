@@ -18,8 +18,8 @@ mod watch;
 
 use std::path::Path;
 
-use annulus::http::MAX_BODY;
 use annulus::http::types::{StoreEntry, StoreKeys, Written};
+use annulus::internal::MAX_BODY;
 use annulus_core::escape::shell_word;
 use annulus_core::kv::json;
 use anyhow::{anyhow, ensure};

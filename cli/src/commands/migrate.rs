@@ -20,9 +20,10 @@ use std::fmt::Display;
 use std::process::ExitCode;
 
 use annulus::http::types::{GuidedMove, Migration, Progress, RestoreBegun, ShadowStatus};
+use annulus::internal::MigrationProgress;
 use annulus::kv::StoreName;
 use annulus::migration::{BackfillStatus, LargeValue, MigrationStatus, ParityReport, PendingFlip, Stage};
-use annulus::migration::{Fields, Heartbeats, Ids, MigrationProgress, Retirement, RingParity, Sides};
+use annulus::migration::{Fields, Heartbeats, Ids, Retirement, RingParity, Sides};
 use annulus_core::migration::gate_table;
 use annulus_core::wording::{and_more, percent, rounded_millis};
 use clap::Subcommand;

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use annulus::Operation;
-use annulus::config::{format_duration, parse_duration};
 use annulus::http::types::{
     Forgotten, InstanceStatus, Lookup, Owner, ReadOnly, RingEvent, RingStatus, Rings, TenantShard,
 };
+use annulus::internal::{format_duration, parse_duration};
 use annulus_core::cold::CollectMap as _;
 use annulus_core::ring::parse_hash;
 use annulus_core::wording::{ago, percent};

@@ -4,8 +4,8 @@ mod move_leases;
 
 use std::time::Duration;
 
-use annulus::config::{format_duration, parse_duration};
 use annulus::http::types::{ShardDrain, ShardTables};
+use annulus::internal::{format_duration, parse_duration};
 use annulus::sharding::{ShardState, ShardingStatus};
 use annulus_core::plural::count;
 use annulus_core::sharding::LoadShares;

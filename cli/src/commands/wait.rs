@@ -4,8 +4,9 @@ use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use annulus::config::{StoreKind, StoreName, parse_duration};
+use annulus::config::{StoreKind, StoreName};
 use annulus::http::types::{MemberState, MembershipStatus, Summary};
+use annulus::internal::parse_duration;
 use annulus_core::migration::gate_table::blocks_flip;
 use clap::Args;
 use serde::Serialize;

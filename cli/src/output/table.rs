@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::time::Duration;
 
-use annulus::config::parse_duration;
+use annulus::internal::parse_duration;
 use annulus_core::cold::ColdSort as _;
 use anstyle::{AnsiColor, Style};
 

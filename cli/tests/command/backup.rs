@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use annulus::Config;
 use annulus::config::{RingConfig, StoreKind};
+use annulus::internal::transport::MemoryNetwork;
 use annulus::kv::{Counter, LwwMap, MergeMap};
 use annulus::node::NodeBuilder;
 use annulus::stores::backend::Backend as _;
 use annulus::testing::MemoryBackend;
-use annulus::transport::MemoryNetwork;
 use annulus_testkit::checks::releases::{recording, released};
 use annulus_testkit::cluster::fleet::until;
 use annulus_testkit::root;

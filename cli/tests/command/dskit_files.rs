@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use annulus::config::Config;
-use annulus::config::dskit::{Converter, Program};
+use annulus::internal::dskit::{Converter, Program};
 use annulus::ring::InstanceState;
 use annulus::{Node, RingHandle};
 use annulus_testkit::cluster::agent::annulus_command;

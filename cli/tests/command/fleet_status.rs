@@ -5,9 +5,10 @@ use std::process::Output;
 use std::time::Duration;
 
 use annulus::http::types::{Fleet as Seen, MembershipStatus, StoreKind};
-use annulus::kv::{CborCodec, Codec as _, Value as Stored};
+use annulus::kv::{Codec as _, Value as Stored};
 use annulus::{Config, Node};
 use annulus_core::guide::Chain;
+use annulus_core::kv::CborCodec;
 use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::cluster::fleet::{Fleet, RING, id, ring_ids, two_stores, until};
 use annulus_testkit::page;

@@ -14,8 +14,9 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use annulus::kv::{Codec as _, Value as StoredValue};
-use annulus::ring::{Desc, Instance, RingCodec};
+use annulus::ring::Desc;
 use annulus_core::inspect::Ownership;
+use annulus_core::ring::{Instance, RingCodec};
 use annulus_testkit::certificates::{Authority, MemberFiles};
 use annulus_testkit::checks::releases::{Facts, assert_compatible, recording, released};
 use annulus_testkit::cluster::agent::{Agent, annulus_command};

@@ -233,7 +233,10 @@ fn manifests_match_the_agents_config_ports_and_routes() {
         let scraped = &template["metadata"]["annotations"];
         assert_eq!(scraped["prometheus.io/port"], port("http", "TCP").to_string());
         for path in ["/ready", "/live", scraped["prometheus.io/path"].as_str().unwrap()] {
-            assert!(annulus::http::ROUTES.iter().any(|route| route.path == path), "{folder}: no route serves {path}");
+            assert!(
+                annulus::internal::ROUTES.iter().any(|route| route.path == path),
+                "{folder}: no route serves {path}"
+            );
         }
         let version = env!("CARGO_PKG_VERSION");
         assert_eq!(container["image"], format!("annulus:{version}"), "update the image tag in base/kustomization.yaml");

@@ -133,6 +133,7 @@ impl Ack {
     ///
     /// `extra_blockers` lists closed gates that are not part of `status`. The caller fills in `leads`, `version` and
     /// `unix_ms`.
+    #[doc(hidden)]
     #[must_use]
     pub fn of(
         follower: &Follower,

@@ -8,6 +8,7 @@ use sha2::{Digest, Sha256};
 use super::placeholders::Translation;
 use crate::kv::StoreName;
 use crate::migration::RuntimeMulti;
+use crate::names::UnknownName;
 
 /// A stage of a migration from one store to another. Live nodes are at most one stage apart.
 ///
@@ -30,7 +31,7 @@ use crate::migration::RuntimeMulti;
     strum::VariantNames,
 )]
 #[serde(rename_all = "lowercase")]
-#[strum(serialize_all = "lowercase", parse_err_ty = UnknownStage, parse_err_fn = unknown)]
+#[strum(serialize_all = "lowercase", parse_err_ty = UnknownName, parse_err_fn = unknown)]
 pub enum Stage {
     /// Both stores are configured, but only the old one is used.
     Wired,
@@ -49,13 +50,8 @@ pub enum Stage {
     Clean,
 }
 
-/// The error returned when parsing an unknown stage name.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no stage {0:?}: valid stages are wired, dual, shadow, flipped, sealed and finished")]
-pub struct UnknownStage(String);
-
-fn unknown(name: &str) -> UnknownStage {
-    UnknownStage(name.to_owned())
+fn unknown(name: &str) -> UnknownName {
+    UnknownName::new("stage", name, <Stage as strum::VariantNames>::VARIANTS)
 }
 
 impl Stage {
@@ -95,6 +91,7 @@ impl Stage {
     }
 
     /// Returns the primary store and mirror setting for this stage of a migration from `from` to `to`.
+    #[doc(hidden)]
     #[must_use]
     pub fn runtime(self, from: StoreName, to: StoreName) -> RuntimeMulti {
         let (primary, mirror) = match self {

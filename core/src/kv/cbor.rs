@@ -81,6 +81,7 @@ impl<V: LwwValue> LwwMap<V> {
     ///
     /// Its JSON form shows the stamps: `{"entry": {"value": …, "stamp": …}}`, without `value` for a tombstone. For
     /// plain JSON use [`LwwMap::from_plain_json`].
+    #[doc(hidden)]
     #[must_use]
     pub fn codec() -> CborCodec<Self> {
         CborCodec::new(LWW_MAP_CODEC)

@@ -53,6 +53,7 @@ impl<T: Mergeable> Kv<T> {
 
     /// Makes [`Kv::list`] skip keys that belong to a more specific registration in `codecs`. Use this if nested
     /// prefixes hold values of other types.
+    #[doc(hidden)]
     #[must_use]
     pub fn with_codecs(self, codecs: Arc<Codecs>) -> Self {
         Self { codecs: Some(codecs), ..self }

@@ -45,6 +45,7 @@ pub trait Codec: Send + Sync + 'static {
     ///
     /// # Errors
     /// As [`Codec::decode`].
+    #[doc(hidden)]
     fn decode_sharing(&self, bytes: &[u8], stored: &Value) -> Result<Value, CodecError> {
         let _ = stored;
         self.decode(bytes)
@@ -78,6 +79,7 @@ pub trait Codec: Send + Sync + 'static {
 
     /// Returns `true` if values of this codec have priority when a push/pull cannot hold all keys, as rings do. Called
     /// once, at registration. The default is `false`.
+    #[doc(hidden)]
     fn goes_first(&self) -> bool {
         false
     }
@@ -96,6 +98,7 @@ pub trait Codec: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns [`ValueError`] if the values have different types or the type's code panicked.
+    #[doc(hidden)]
     fn join(&self, stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueError> {
         stored.join(update, now)
     }
@@ -108,12 +111,14 @@ pub trait Codec: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns [`ValueError`] if the values have different types or the type's code panicked.
+    #[doc(hidden)]
     fn delta(&self, new: &Value, base: Option<&Value>, now: Now) -> Result<Option<Value>, ValueError> {
         new.delta(base, now)
     }
 
     /// Returns `true` if joining `update` produced a `change` that is identical to `update`. The store then forwards
     /// the received bytes without encoding them again. The default, `false`, is always safe.
+    #[doc(hidden)]
     fn is_all_of(&self, change: &Value, update: &Value) -> bool {
         let _ = (change, update);
         false
@@ -129,6 +134,7 @@ pub trait Codec: Send + Sync + 'static {
 
     /// Filters a value received from another node before it is joined; see [`Admitted`]. The default admits the whole
     /// value.
+    #[doc(hidden)]
     fn admit(&self, incoming: Value, known: Known<'_>, now: Now) -> Admitted {
         let _ = (known, now);
         incoming.into()

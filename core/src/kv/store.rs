@@ -156,14 +156,17 @@ pub trait Store: Send + Sync + 'static {
     /// A node's store calls `f` in the awaiting task, never on the node's own thread. `f` may therefore be slow or read
     /// the store, and a panic affects only that task. A callback that is slower than competing writers keeps losing and
     /// eventually fails with [`StoreError::Conflict`].
+    #[doc(hidden)]
     fn cas(&self, key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
 
     /// Like [`Store::cas`], with an asynchronous callback. A slow callback does not block other operations for long.
+    #[doc(hidden)]
     fn cas_with(&self, key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
 
     /// Returns the cached value that a compare-and-swap would probably read, without any I/O. The caller can run its
     /// callback on this value in advance, which saves a task wake-up. Returns `None` (the default) if no value is
     /// cached or the key does not exist.
+    #[doc(hidden)]
     fn at_hand(&self, key: &str) -> Option<Value> {
         let _ = key;
         None
@@ -209,14 +212,17 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns the reason why this store can never hold the key, or `None` if no reason is known. Does no I/O, but may
     /// use earlier responses from the store.
+    #[doc(hidden)]
     fn refuses_key(&self, key: &str) -> Option<String>;
 
     /// Returns `true` if the store has a tombstone for this key, which means that updates still arriving for it are
     /// stale. Stores without key tombstones return `false`.
+    #[doc(hidden)]
     fn remembers_deletion(&self, key: &str) -> bool;
 
     /// Returns the encoded size of `value` and the store's limit, without any I/O. Returns `None` (the default) if the
     /// store has no limit or the key has no codec.
+    #[doc(hidden)]
     fn size_of(&self, key: &str, value: &Value) -> Option<ValueSize> {
         let _ = (key, value);
         None
@@ -225,6 +231,7 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the time since the store last responded to a watch, with or without changes. With several watches,
     /// returns the longest time. A watch without any response counts from its start. Returns `None` (the default) if
     /// there are no watches, or if they are served in-process and cannot be lost.
+    #[doc(hidden)]
     fn watch_age(&self, now: Now) -> Option<Duration> {
         let _ = now;
         None
@@ -232,6 +239,7 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns `true` if a watch of this key still delivers entries that the store lost when it was wiped or restored.
     /// The default is `false`.
+    #[doc(hidden)]
     fn retains_lost_data(&self, key: &str) -> bool {
         let _ = key;
         false
@@ -239,18 +247,21 @@ pub trait Store: Send + Sync + 'static {
 
     /// Queries whether the store currently refuses the writes of all clients, and returns its reason. Writes nothing.
     /// Returns `None` (the default) if the store reports no such state.
+    #[doc(hidden)]
     fn refuses_writes(&self) -> BoxFuture<'_, Result<Option<String>, StoreError>> {
         Box::pin(std::future::ready(Ok(None)))
     }
 
     /// Returns the servers that failed and are being bypassed in favour of another. The default is empty, for stores
     /// with at most one server.
+    #[doc(hidden)]
     fn failed_servers(&self) -> Vec<FailedServer> {
         Vec::new()
     }
 
     /// Checks whether the failed servers have recovered. No other request goes to them while the remaining servers
     /// respond. The default does nothing.
+    #[doc(hidden)]
     fn ask_failed_servers(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }

@@ -24,14 +24,17 @@ use crate::clock::Now;
 /// panic in a binary built with `panic = "abort"`.
 pub trait Mergeable: Clone + fmt::Debug + Send + Sync + 'static {
     /// Joins `other` into `self`. Returns the change as a value to propagate, or `None` if nothing changed.
+    #[doc(hidden)]
     fn join(&mut self, other: &Self, now: Now) -> Option<Self>;
 
     /// Returns the value to join into `base` to obtain `self`, or `None` if the two are equal. A `base` of `None`
     /// counts as empty. Entries of `base` that `self` lacks become tombstones with the timestamp `now`.
+    #[doc(hidden)]
     fn delta(&self, base: Option<&Self>, now: Now) -> Option<Self>;
 
     /// Returns the names of the value's entries. The broadcast queue uses them to drop an older broadcast when a newer
     /// one contains all the same entries.
+    #[doc(hidden)]
     fn content(&self) -> Vec<String>;
 
     /// Returns the names of the entries written or removed since this value was cloned from `earlier`, for
@@ -52,6 +55,7 @@ pub trait Mergeable: Clone + fmt::Debug + Send + Sync + 'static {
     /// Returns the tombstones that [`Mergeable::remove_tombstones`] would remove, joined with `earlier`, the result of
     /// the previous call. The store keeps the result so that it can refuse removed entries that reappear. The result's
     /// size must be bounded. The default is `None`, for types that do not need this.
+    #[doc(hidden)]
     fn forgotten(&self, earlier: Option<&Self>, before_unix_secs: Option<i64>) -> Option<Self> {
         let _ = (earlier, before_unix_secs);
         None
@@ -247,12 +251,14 @@ impl Value {
 
     /// Returns a copy without tombstones older than `before_unix_secs` (without any for `None`), and the number
     /// removed. If the type's code panics, returns the value unchanged.
+    #[doc(hidden)]
     #[must_use]
     pub fn without_tombstones(&self, before_unix_secs: Option<i64>) -> (Self, usize) {
         self.try_without_tombstones(before_unix_secs).unwrap_or_else(|_| (self.clone(), 0))
     }
 
     /// Like [`Value::without_tombstones`], but returns a panic as an error.
+    #[doc(hidden)]
     pub fn try_without_tombstones(&self, before_unix_secs: Option<i64>) -> Result<(Self, usize), Panicked> {
         if self.is_encoded() {
             return Ok((self.clone(), 0));

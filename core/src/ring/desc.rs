@@ -26,13 +26,16 @@ use crate::shared_map::Change;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Desc {
     /// The instances by id, including tombstones (LEFT).
+    #[doc(hidden)]
     pub instances: DigestMap<Instance>,
     /// Ring-level protobuf fields that this version does not recognise.
+    #[doc(hidden)]
     pub unknown: UnknownFields,
 }
 
 impl Desc {
     /// Iterates over all instances except tombstones, in id order. Includes unhealthy instances.
+    #[doc(hidden)]
     pub fn live(&self) -> impl Iterator<Item = (&Arc<str>, &Instance)> {
         self.instances.iter().filter(|(_, instance)| !instance.state.is_left())
     }
@@ -50,6 +53,7 @@ impl Desc {
 
     /// Iterates in id order over the instances added, changed or removed since this ring was cloned from `earlier`.
     /// Heartbeats count as changes. The cost is proportional to the number of writes, not to the size of the ring.
+    #[doc(hidden)]
     pub fn changes_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = Change<'a, Arc<str>, Arc<Instance>>> {
         self.instances.changes_since(&earlier.instances)
     }

@@ -159,6 +159,7 @@ impl RingParity {
     /// A difference is reported only if both reads of the primary show it, and it is older than `in_flight`. It is that
     /// old if `dated` has tracked it for that long, or if the instance has not been written in either store for that
     /// long.
+    #[doc(hidden)]
     #[must_use]
     pub fn compare(
         primary: [&Desc; 2],

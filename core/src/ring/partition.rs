@@ -30,9 +30,7 @@ mod tokens;
 
 pub use self::codec::{PARTITION_RING_CODEC_ID, PartitionRingCodec};
 pub use self::corrected_codec::CorrectedPartitionCodec;
-pub use self::desc::{
-    OwnerState, Partition, PartitionError, PartitionOwner, PartitionRingDesc, PartitionState, UnknownPartitionState,
-};
+pub use self::desc::{OwnerState, Partition, PartitionError, PartitionOwner, PartitionRingDesc, PartitionState};
 pub use self::future_timestamps::with_future_timestamps_reset;
 pub use self::health::{OwnerHealth, PartitionFaults, PartitionMonitor};
 pub use self::lifecycler::{PartitionConfig, PartitionLifecycler};

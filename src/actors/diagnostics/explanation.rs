@@ -75,6 +75,7 @@ fn did_you_mean(similar: &[String]) -> String {
 
 impl Explanation {
     /// Returns the explanations of all problem codes, alerts and gates.
+    #[doc(hidden)]
     #[must_use]
     pub fn all() -> Explanations {
         let problems = ProblemCode::ALL.iter().copied().map(Self::of_problem).collect();
@@ -90,6 +91,7 @@ impl Explanation {
     ///
     /// # Errors
     /// Returns [`UnknownCode`], with similar names, if this version of Annulus does not define the name.
+    #[doc(hidden)]
     pub fn find(name: &str) -> Result<Self, UnknownCode> {
         let wanted = normalized(name);
         let code = ProblemCode::ALL.iter().copied().find(|code| normalized(code.as_str()) == wanted);

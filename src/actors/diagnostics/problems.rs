@@ -58,7 +58,7 @@ pub struct Problem {
 
 impl Problem {
     /// Returns the URL of the page that explains the problem, such as `/explain/store_lost`. It is relative to the
-    /// address at which the node serves its pages. [`Explanation`](crate::node::Explanation) has the same text.
+    /// address at which the node serves its pages.
     #[must_use]
     pub fn url(&self) -> String {
         format!("/explain/{}", self.code)

@@ -41,14 +41,17 @@ pub struct Members {
     /// Counts of rejected packets and messages, by reason. `label_mismatch` indicates traffic from another cluster.
     pub refused: BTreeMap<&'static str, u64>,
     /// The label last received from each address. See [`Members::label_of`].
+    #[doc(hidden)]
     pub heard_labels: Arc<HeardLabels>,
     /// Counts of packets and responses with labels that this node does not accept.
+    #[doc(hidden)]
     pub foreign_labels: ForeignLabels,
     /// Number of implausibly large increases in a member's incarnation number. These may indicate forged messages.
     pub incarnation_jumps: u64,
     /// Number of members evicted early because the member table was full.
     pub evicted: u64,
     /// Live members that answered their last probe only by a fallback: over TCP, or indirectly through other members.
+    #[doc(hidden)]
     pub detours: Arc<BTreeMap<NodeName, Detour>>,
     /// Number of probes answered only over TCP. Reset when the membership actor restarts.
     pub probes_tcp_only: u64,
@@ -111,6 +114,7 @@ impl Members {
 
     /// Returns the label last received from a live member. Returns `None` for dead members, for this node itself, and
     /// if no packet has been received from the member yet.
+    #[doc(hidden)]
     #[must_use]
     pub fn label_of(&self, member: &Member) -> Option<&Label> {
         self.heard_labels.of(member.socket_addr().filter(|_| member.is_live())?)

@@ -86,7 +86,8 @@ fn consul_store(
     requests: &Requests,
     monitors: &mut Vec<Monitor>,
 ) -> Result<SharedStore, StartError> {
-    use crate::stores::consul::{ConsulOptions, ConsulStore};
+    use crate::stores::consul::ConsulOptions;
+    use crate::stores::consul::store::ConsulStore;
     let consul = &config.kv.consul;
     let defaults = ConsulOptions::from(consul);
     let settings = ConsulOptions {
@@ -123,7 +124,8 @@ fn etcd_store(
     multi: bool,
     monitors: &mut Vec<Monitor>,
 ) -> Result<SharedStore, StartError> {
-    use crate::stores::etcd::{EtcdOptions, EtcdStore};
+    use crate::stores::etcd::EtcdOptions;
+    use crate::stores::etcd::store::EtcdStore;
     let defaults = EtcdOptions::from(&config.kv.etcd);
     let settings = EtcdOptions {
         // A migration needs tombstones: its two stores converge only if each of them records removals.

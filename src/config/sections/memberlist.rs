@@ -323,6 +323,7 @@ impl MemberlistConfig {
     ///
     /// The `grafana` profile's large packet size is meant for TCP, so over UDP the `lan` size is used instead. The
     /// result does not include the label, compression, encryption or allowed networks.
+    #[doc(hidden)]
     #[must_use]
     pub fn settings(&self) -> SwimConfig {
         let profile = self.profile.settings();

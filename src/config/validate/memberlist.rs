@@ -7,8 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::{MAX_NAME_BYTES, Problems, is_host, is_host_port};
 use annulus_core::swim::MAX_ZONE_LEN;
+use annulus_core::swim::Networks;
 
-use crate::config::{Config, MemberlistConfig, Networks, TransportKind};
+use crate::config::{Config, MemberlistConfig, TransportKind};
 
 /// Maximum number of encryption keys that a node tries on incoming messages.
 const MAX_KEYS: usize = 8;

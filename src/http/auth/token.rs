@@ -53,7 +53,7 @@ pub struct TokenError;
 /// Extracts the token from a file's text, removing surrounding whitespace. Returns an empty string if nothing remains.
 ///
 /// # Errors
-/// Returns a [`TokenError`] if the text is not a single line of printable ASCII.
+/// Fails if the text is not a single line of printable ASCII.
 pub fn token_of(text: &str) -> Result<&str, TokenError> {
     let token = text.trim();
     if token.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) { Ok(token) } else { Err(TokenError) }

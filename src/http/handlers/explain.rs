@@ -3,7 +3,8 @@
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::{Response, json};
-use crate::node::{Explanation, Node, ProblemCode};
+use crate::http::types::Explanation;
+use crate::node::{Node, ProblemCode};
 
 pub(crate) async fn list(_: Call) -> Result<Response, ApiError> {
     Ok(json(&Explanation::all()))

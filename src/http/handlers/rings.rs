@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use annulus_core::kv::StoreName;
-use annulus_core::ring::{Operation, UnknownOperation, key_hash, parse_hash};
+use annulus_core::names::UnknownName;
+use annulus_core::ring::{Operation, key_hash, parse_hash};
 
 use crate::config::parse_duration;
 use crate::http::call::Call;
@@ -132,7 +133,7 @@ pub(crate) fn ring(node: &Node, name: &str) -> Result<RingHandle, ApiError> {
 }
 
 pub(crate) fn operation(name: &str) -> Result<Operation, ApiError> {
-    name.parse().map_err(|error: UnknownOperation| ApiError::bad_request(error.to_string()))
+    name.parse().map_err(|error: UnknownName| ApiError::bad_request(error.to_string()))
 }
 
 #[cfg(test)]

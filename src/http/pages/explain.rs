@@ -9,7 +9,7 @@ use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::handlers::explain;
 use crate::http::response::Response;
-use crate::node::Explanation;
+use crate::http::types::Explanation;
 
 pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     if !call.wants_page() {

@@ -16,7 +16,8 @@ use crate::actors::membership::members::Members;
 use crate::actors::protocol::CheckLabel;
 use crate::actors::protocol::keys::LabelCheck;
 use crate::actors::supervision::ask::{AskError, ask_once};
-use crate::node::{LabelError, Node};
+use crate::node::Node;
+use crate::node::error::LabelError;
 
 /// The cluster labels that a node sends, accepts and has seen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +69,7 @@ pub struct LabelPlan {
 
 impl Node {
     /// Returns the labels that this node and the other members send, or `None` if the node does not use gossip.
+    #[doc(hidden)]
     #[must_use]
     pub fn labels(&self) -> Option<LabelStatus> {
         let wire = &self.system.gossip.as_ref()?.transport.wire;
@@ -96,6 +98,7 @@ impl Node {
     ///
     /// # Errors
     /// Returns [`LabelError`] if the node does not use gossip, has shut down or cannot run the check.
+    #[doc(hidden)]
     pub async fn plan_label(&self, to: Option<Label>) -> Result<LabelPlan, LabelError> {
         let Some(gossip) = &self.system.gossip else {
             return Err(LabelError::NoGossip);

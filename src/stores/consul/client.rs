@@ -14,11 +14,12 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::time::Instant;
 
+use super::ConsulOptions;
 use super::http::{Http, HttpResponse, escape};
 use super::raw::RawReads;
 use super::rejected_names::is_about_name;
 use super::staleness::Staleness;
-use super::{ConsulOptions, VALUE_LIMIT};
+use super::store::VALUE_LIMIT;
 use crate::config::consul_key;
 use crate::stores::backend::Consistency;
 use crate::stores::remote::Pair;

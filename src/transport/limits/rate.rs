@@ -69,7 +69,7 @@ impl Rates {
 /// The IP addresses of the cluster members, with the number of members at each.
 ///
 /// ```
-/// # use annulus::transport::MemberAddresses;
+/// # use annulus::internal::transport::MemberAddresses;
 /// let members: MemberAddresses =
 ///     ["10.0.0.1", "10.0.0.2", "::ffff:10.0.0.1"].map(|ip| ip.parse().unwrap()).into_iter().collect();
 /// assert_eq!(members.count("10.0.0.1".parse().unwrap()), 2);

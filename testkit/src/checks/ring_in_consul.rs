@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use annulus::clock::Now;
 use annulus::kv::Codec as _;
-use annulus::ring::{Desc, InstanceState, RingCodec};
+use annulus::ring::{Desc, InstanceState};
+use annulus_core::ring::RingCodec;
 use anyhow::{Context, Result};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;

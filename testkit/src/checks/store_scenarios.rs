@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus::kv::{CasAction, CasOutcome, Codecs, KeyChange, Store, StoreError, Value, Watch};
+use annulus::kv::{CasOutcome, KeyChange, Store, StoreError, Value, Watch};
+use annulus_core::kv::{CasAction, Codecs};
 use futures_util::StreamExt as _;
 
 use crate::checks::notes::{Notes, NotesCodec};

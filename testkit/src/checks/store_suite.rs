@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use annulus::clock::Now;
-use annulus::kv::{CasAction, CasOutcome, Codecs, Entry, KeyChange, Kv, LwwMap, SharedStore, StoreError, Value, Watch};
+use annulus::kv::{CasOutcome, Entry, KeyChange, Kv, LwwMap, SharedStore, StoreError, Value, Watch};
+use annulus_core::kv::{CasAction, Codecs};
 use futures_util::{Stream, StreamExt, future};
 
 /// The type of value that the suite stores.

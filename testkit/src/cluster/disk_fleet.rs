@@ -19,7 +19,7 @@ pub fn keys_in(file: &Path) -> Vec<String> {
         keys.push(pair.key);
         Ok(())
     };
-    annulus::read_disk(file, &mut visit).unwrap();
+    annulus::internal::read_disk(file, &mut visit).unwrap();
     keys
 }
 

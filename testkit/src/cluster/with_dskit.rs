@@ -10,9 +10,10 @@ use std::sync::Arc;
 use annulus::clock::Now;
 use annulus::config::Config;
 use annulus::kv::Kv;
-use annulus::ring::{Desc, Instance, InstanceState, RingCodec};
+use annulus::ring::{Desc, InstanceState};
 use annulus::swim::MemberState;
 use annulus::{Node, NodeBuilder};
+use annulus_core::ring::{Instance, RingCodec};
 
 use crate::cluster::fleet::{self, RING, RING_KEY, live_members, ring_text, until, until_with_state};
 use crate::peers::dskit::{DskitPeer, annulus_view, dskit_view, gossip_like_grafana};

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
-use annulus::transport::{BoxFuture, Counters, InboundPacket, MemberAddresses, MemoryTransport, Stream, Transport};
+use annulus::internal::transport::{
+    BoxFuture, Counters, InboundPacket, MemberAddresses, MemoryTransport, Stream, Transport,
+};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 type Decide<T> = Box<dyn Fn(&[u8]) -> T + Send + Sync>;

@@ -2,7 +2,8 @@
 //! that both sides' results can be compared.
 
 use annulus::clock::Now;
-use annulus::ring::{Desc, Instance};
+use annulus::ring::Desc;
+use annulus_core::ring::Instance;
 
 /// Maps numbers one-to-one to pseudo-random numbers, with the finalizer of MurmurHash3.
 #[must_use]

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::config::Config;
-use annulus::env::Env;
+use annulus::internal::Env;
+use annulus::internal::transport::MemoryNetwork;
 use annulus::kv::{Changed, LwwMap};
-use annulus::transport::MemoryNetwork;
 use annulus::{JSON_PREFIX, Node};
 use futures_util::StreamExt;
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use annulus::swim::SwimConfig;
+use annulus_core::swim::SwimConfig;
 use serde_json::{Value, json};
 
 use super::loopback::Loopback;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use annulus::clock::Now;
-use annulus::transport::{InboundPacket, Limits, NetTransport, Stream, Transport};
+use annulus::internal::transport::{InboundPacket, Limits, NetTransport, Stream, Transport};
 use annulus_core::swim::{ExchangeId, Input, LocalNode, Member, MemberEvent, Output, Swim, SwimConfig, UserBroadcast};
 use annulus_core::wire::compact::Outbound;
 use annulus_core::wire::message::{MemberState, NodeName};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus::swim::SwimConfig;
+use annulus_core::swim::SwimConfig;
 
 use super::matrix::Scenario;
 

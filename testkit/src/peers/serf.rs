@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use annulus::swim::SwimConfig;
+use annulus_core::swim::SwimConfig;
 use bytes::Bytes;
 use serde_json::Value;
 

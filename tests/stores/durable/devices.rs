@@ -258,7 +258,7 @@ mod slow {
                 fs::write(&copy, &intact).unwrap();
                 flip_bits(&copy, offset as u64, mask);
                 let mut keys = Vec::new();
-                let result = annulus::read_disk(&copy, &mut |pair| {
+                let result = annulus::internal::read_disk(&copy, &mut |pair| {
                     keys.push(pair.key);
                     Ok(())
                 });

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use annulus::config::dskit::{Converter, Program};
+use annulus::internal::dskit::{Converter, Program};
 use annulus_core::escape::hide_password;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus::internal::{ConsulStore, EtcdStore};
 use annulus::kv::{SharedStore, StoreError, StoreName};
-use annulus::stores::consul::{ConsulOptions, ConsulStore};
-use annulus::stores::etcd::{EtcdOptions, EtcdStore};
+use annulus::stores::consul::ConsulOptions;
+use annulus::stores::etcd::EtcdOptions;
 use annulus::stores::memory::Memory;
 use anyhow::{Context, bail};
 

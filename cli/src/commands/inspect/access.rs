@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use annulus::config::{Secret, StoreKind, TransportKind};
-use annulus::readers::{GossipReader, GossipTls, StoreOptions};
+use annulus::internal::readers::{GossipReader, GossipTls, StoreOptions};
 use annulus::stores::consul::{ConsulOptions, ConsulTls};
 use annulus::stores::etcd::{EtcdOptions, EtcdTls};
 use annulus_core::wire::{Key, Keyring, Label};

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use annulus::node::RingStatus;
-use annulus::ring::{Desc, Instance};
+use annulus::ring::Desc;
 use annulus_core::clock::Now;
 use annulus_core::inspect::{Inspection, Replication, RingSpec, RingValue};
+use annulus_core::ring::Instance;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;

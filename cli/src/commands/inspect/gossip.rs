@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use annulus::config::{TransportKind, format_duration};
-use annulus::readers::{GossipError, GossipReader, GossipState, resolve_seed};
+use annulus::config::TransportKind;
+use annulus::internal::format_duration;
+use annulus::internal::readers::{GossipError, GossipReader, GossipState, resolve_seed};
 use annulus_core::cold::ColdSort as _;
 use annulus_core::ring::fleet::without_random_suffix;
 use annulus_core::wire::Label;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use annulus::config::format_duration;
+use annulus::internal::format_duration;
 use anyhow::Context as _;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use memchr::{memchr, memrchr};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use annulus::config::parse_duration;
+use annulus::internal::parse_duration;
 
 use super::access::AccessArgs;
 use super::kubernetes::KubernetesArgs;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
 
-use annulus::config::dskit::running::{RunningConfig, merge_runtime_files, runtime_file};
-use annulus::config::runtime::MAX_RUNTIME_FILE_BYTES;
+use annulus::internal::dskit::running::{RunningConfig, merge_runtime_files, runtime_file};
+use annulus::internal::runtime::MAX_RUNTIME_FILE_BYTES;
 use annulus_core::inspect::{Metrics, RuntimeFile};
 use reqwest::StatusCode;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use annulus::config::TransportKind;
-use annulus::readers::{GossipError, resolve_seed};
+use annulus::internal::readers::{GossipError, resolve_seed};
 use annulus_core::inspect::{Seed, SeedResponse};
 use annulus_core::wire::Label;
 use tokio::time::timeout;

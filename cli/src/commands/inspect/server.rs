@@ -1,7 +1,8 @@
 //! Reads keys from one Consul or etcd server.
 
-use annulus::config::{SECRET_MASK, Secret, StoreKind};
-use annulus::readers::{StoreOptions, StoreReader};
+use annulus::config::{Secret, StoreKind};
+use annulus::internal::SECRET_MASK;
+use annulus::internal::readers::{StoreOptions, StoreReader};
 
 use super::contacts::Contacts;
 use super::kubernetes::{Cluster, ClusterStore};

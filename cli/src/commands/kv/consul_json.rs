@@ -1,7 +1,6 @@
 //! The JSON of `consul kv export` and `consul kv import`.
 
-use annulus::consul_key_refusal;
-use annulus::stores::consul::VALUE_LIMIT;
+use annulus::internal::{VALUE_LIMIT, consul_key_refusal};
 use annulus_core::kv::backup::Record;
 use annulus_core::kv::raw::RawValue;
 use annulus_core::kv::{Codec as _, LwwMap};

@@ -123,7 +123,7 @@ impl<'a> Export<'a> {
             true => self.write_record(Record { key, codec, value: value.into() }),
             false => Ok(()),
         };
-        annulus::read_disk(disk, &mut visit).with_context(|| format!("cannot export {}", disk.display()))?;
+        annulus::internal::read_disk(disk, &mut visit).with_context(|| format!("cannot export {}", disk.display()))?;
         Ok(self.write_end()?)
     }
 

@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal as _, Write as _};
 
 use annulus::JSON_PREFIX;
-use annulus::http::MAX_BODY;
 use annulus::http::types::Written;
+use annulus::internal::MAX_BODY;
 use anyhow::{Result, ensure};
 
 use super::path;

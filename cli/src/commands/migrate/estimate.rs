@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use annulus::http::types::GuideOrder;
-use annulus::migration::{Inventory, Stage};
+use annulus::internal::Inventory;
+use annulus::migration::Stage;
 use annulus_core::plural::count;
 use indicatif::HumanBytes;
 use serde::Serialize;

@@ -6,8 +6,8 @@ use std::io;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
-use annulus::config::{format_duration, parse_duration};
 use annulus::http::types::{GuideOrder, GuideStatus, Rings};
+use annulus::internal::{format_duration, parse_duration};
 use annulus::migration::{Countdown, Epoch, Stage, Step};
 use annulus_core::cold::CollectMap as _;
 use annulus_core::guide::check_sequence;

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use annulus::config::parse_duration;
+use annulus::internal::parse_duration;
 use annulus_core::wording::shorten;
 use tokio::process::Command;
 use tokio::time::timeout;

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use annulus::config::{StoreKind, StoreName, TokenStrategy, format_duration, parse_duration};
+use annulus::config::{StoreKind, StoreName, TokenStrategy};
 use annulus::http::types::{GuideLog, GuideOrder, GuideStatus, Preflight, Rings, StoreKeys};
+use annulus::internal::{format_duration, parse_duration};
 use annulus::migration::{Blocker, FlipVerdict, Objection, ParityReport, Retirement, Stage};
 use annulus_core::guide::{LastCheck, StepCheck, check_not_rolling_back, retarget};
 use annulus_core::migration::gate_table::{RESPONSE, ROLLBACK, STEADY};
@@ -324,7 +325,7 @@ impl MigrationPlan {
 
         let unmeasured =
             if self.estimate.inventory_error.is_some() { ", plus an unknown time for the data" } else { "" };
-        let limits = annulus::migration::Patience::default();
+        let limits = annulus_core::guide::Patience::default();
         let has_final_step = self.way.last().is_some_and(|goal| *goal >= Stage::Sealed);
         let exception = if has_final_step { ". A seal that all have agreed to is never rolled back" } else { "" };
         text + &format!(

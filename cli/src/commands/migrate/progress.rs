@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus::migration::MigrationProgress;
+use annulus::internal::MigrationProgress;
 use annulus_core::plural::count;
 use reqwest::Method;
 use serde::de::DeserializeOwned;

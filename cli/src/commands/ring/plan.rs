@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use annulus::http::types::RingStatus;
-use annulus::ring::{
-    Balance, Desc, Instance, InstanceState, Placement, Plan, PlannedChange, PlannedInstance, RingOptions,
-};
+use annulus::ring::{Balance, Desc, InstanceState, Placement, Plan, PlannedChange, PlannedInstance, RingOptions};
 use annulus_core::cold::ColdSort as _;
+use annulus_core::ring::Instance;
 use annulus_core::wording::percent;
 use anyhow::{Context, bail, ensure};
 use clap::Args;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use annulus::config::format_duration;
 use annulus::http::types::ShardTables;
+use annulus::internal::format_duration;
 use annulus::sharding::ShardingStatus;
 use anyhow::{Context as _, ensure};
 use clap::Args;

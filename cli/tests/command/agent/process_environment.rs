@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use annulus::config::{ConfigBuilder, StoreKind};
+use annulus::internal::transport::MemoryNetwork;
 use annulus::kv::LwwMap;
-use annulus::transport::MemoryNetwork;
 use annulus::{Config, Exit, Node};
 use annulus_testkit::cluster::agent::Agent;
 use annulus_testkit::cluster::fleet::MIRROR;

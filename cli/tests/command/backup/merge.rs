@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use annulus::Config;
+use annulus::internal::transport::MemoryNetwork;
 use annulus::kv::{Counter, LwwMap, MergeMap};
 use annulus::testing::MemoryBackend;
-use annulus::transport::MemoryNetwork;
 use annulus_testkit::cluster::fleet::until;
 
 use super::application::{KEYS, with_types};

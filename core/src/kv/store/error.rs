@@ -173,6 +173,7 @@ impl StoreError {
     }
 
     /// Converts an error from joining or comparing two values of `key`.
+    #[doc(hidden)]
     pub fn of_value(key: &str, error: ValueError) -> Self {
         let key = key.to_owned();
         match error {

@@ -2,6 +2,7 @@
 
 use strum::VariantNames as _;
 
+use crate::names::UnknownName;
 use crate::ring::desc::InstanceState;
 
 /// The purpose of a lookup. It determines which instance states can serve the request, and which states extend the
@@ -23,7 +24,7 @@ use crate::ring::desc::InstanceState;
     strum::VariantNames,
 )]
 #[serde(rename_all = "snake_case")]
-#[strum(serialize_all = "snake_case", parse_err_ty = UnknownOperation, parse_err_fn = UnknownOperation::named)]
+#[strum(serialize_all = "snake_case", parse_err_ty = UnknownName, parse_err_fn = unknown)]
 pub enum Operation {
     /// Served by ACTIVE instances. A replica in any other state extends the set.
     Write,
@@ -84,18 +85,8 @@ pub(crate) const fn bit_of(state: InstanceState) -> u32 {
     if number >= 0 && number < 16 { 1 << number } else { 1 << 31 }
 }
 
-/// The error for an unrecognised operation name.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown operation {name:?}: it must be one of {}", Operation::VARIANTS.join(", "))]
-pub struct UnknownOperation {
-    /// The unrecognised name.
-    pub name: String,
-}
-
-impl UnknownOperation {
-    fn named(name: &str) -> Self {
-        Self { name: name.to_owned() }
-    }
+fn unknown(name: &str) -> UnknownName {
+    UnknownName::new("operation", name, Operation::VARIANTS)
 }
 
 /// Returns `true` if the state's bit is set. States outside the mask never match.

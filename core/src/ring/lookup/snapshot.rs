@@ -96,6 +96,7 @@ impl Snapshot {
     ///
     /// # Errors
     /// As [`Snapshot::get`].
+    #[doc(hidden)]
     pub fn get_with(
         self: &Arc<Self>,
         key: u32,
@@ -143,6 +144,7 @@ impl Snapshot {
     ///
     /// # Errors
     /// As [`Snapshot::get`].
+    #[doc(hidden)]
     pub fn replicas_with(&self, key: u32, op: Operation, strategy: Strategy) -> Result<Replicas<'_>, RingError> {
         self.choose_with(key, op, strategy).map(|chosen| Replicas { snapshot: self, chosen })
     }
@@ -275,6 +277,7 @@ impl Snapshot {
     }
 
     /// Returns an instance's last heartbeat.
+    #[doc(hidden)]
     #[must_use]
     pub fn heartbeat(&self, id: &str) -> Option<Heartbeat> {
         let (place, number) = self.layout.table.find(id)?;
@@ -282,6 +285,7 @@ impl Snapshot {
     }
 
     /// Iterates over all instances and their last heartbeats, in id order.
+    #[doc(hidden)]
     pub fn heartbeats(&self) -> impl Iterator<Item = (&RingInstance, Heartbeat)> {
         let timestamps = visible_instances(&self.ring, &self.layout.options).map(|(_, instance)| instance.timestamp);
         let all = self.layout.table.numbered().zip(timestamps).enumerate();

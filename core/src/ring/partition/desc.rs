@@ -6,6 +6,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::future_timestamps::{is_ahead, next_timestamp};
+use crate::names::UnknownName;
 use crate::ring::protobuf::UnknownFields;
 use crate::ring::tokens::spread_tokens;
 use crate::shared_map::SharedMap;
@@ -157,20 +158,12 @@ impl std::fmt::Display for PartitionState {
     }
 }
 
-/// The error for a name other than PENDING, ACTIVE or INACTIVE.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{name:?} is not a valid partition state: it must be one of PENDING, ACTIVE, INACTIVE")]
-pub struct UnknownPartitionState {
-    /// The unrecognised name.
-    pub name: String,
-}
-
 impl std::str::FromStr for PartitionState {
-    type Err = UnknownPartitionState;
+    type Err = UnknownName;
 
-    fn from_str(name: &str) -> Result<Self, UnknownPartitionState> {
+    fn from_str(name: &str) -> Result<Self, UnknownName> {
         let known = Self::ALL.into_iter().find(|state| state.to_string().eq_ignore_ascii_case(name));
-        known.ok_or_else(|| UnknownPartitionState { name: name.to_owned() })
+        known.ok_or_else(|| UnknownName::new("partition state", name, &["PENDING", "ACTIVE", "INACTIVE"]))
     }
 }
 

@@ -54,6 +54,7 @@ pub struct PartitionRing {
 
 impl PartitionRing {
     /// Builds a ring from its stored value. Derived tokens take up to 0.2 ms times the highest partition number.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(desc: &PartitionRingDesc) -> Self {
         let options = RingOptions { replication_factor: 1, ..RingOptions::default() };
@@ -65,6 +66,7 @@ impl PartitionRing {
     }
 
     /// Builds a ring for a new value, reusing the parts of this one that are unchanged.
+    #[doc(hidden)]
     #[must_use]
     pub fn updated(&self, desc: &PartitionRingDesc) -> Self {
         let derived = self.derived.covering(desc);
@@ -86,6 +88,7 @@ impl PartitionRing {
     }
 
     /// Returns the stored value, including removed partitions and owners.
+    #[doc(hidden)]
     #[must_use]
     pub fn desc(&self) -> &PartitionRingDesc {
         &self.desc

@@ -15,19 +15,23 @@ pub struct Member {
     /// The member's name, unique in the cluster.
     pub name: NodeName,
     /// The member's IP address, exactly as announced.
+    #[doc(hidden)]
     pub addr: WireIp,
     /// The member's gossip port.
+    #[doc(hidden)]
     pub port: u16,
     /// The metadata set by the member's application.
     pub meta: Bytes,
     /// The complete announced metadata: an optional [`Place`], then `meta`, then an optional
     /// [`Trailer`](crate::swim::Trailer).
+    #[doc(hidden)]
     pub announced: Bytes,
     /// The highest known incarnation number. A member increases it to refute a suspicion or to update its metadata.
     pub incarnation: u32,
     /// The member's state, as seen by this node.
     pub state: MemberState,
     /// The member's protocol versions.
+    #[doc(hidden)]
     pub vsn: Vsn,
     /// When `state` last changed.
     pub since: Instant,
@@ -48,12 +52,14 @@ impl Member {
 
     /// Returns whether the member supports the [compact encoding](crate::wire::compact) of heartbeats and state
     /// comparisons.
+    #[doc(hidden)]
     #[must_use]
     pub fn reads_compact(&self) -> bool {
         has_entry(&self.announced, &[COMPACT])
     }
 
     /// Returns whether the member supports value types that exist only in Annulus.
+    #[doc(hidden)]
     #[must_use]
     pub fn reads_own_types(&self) -> bool {
         has_entry(&self.announced, &[OWN_TYPES, OBSERVER])
@@ -67,6 +73,7 @@ impl Member {
     }
 
     /// Returns the member's zone and role, or `None` if it does not use zone-aware routing.
+    #[doc(hidden)]
     #[must_use]
     pub fn place(&self) -> Option<Place<'_>> {
         Place::of(&self.announced)

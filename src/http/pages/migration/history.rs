@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 
 use maud::{Markup, html};
 
+use crate::actors::migration::mirror::history::{MigrationHistory, MirrorSample};
 use crate::http::pages::display::{count, rfc3339};
 use crate::http::pages::parts::{card, message};
-use crate::node::{MigrationHistory, MirrorSample};
 
 /// Width and height of a chart's coordinate system. The style sheet stretches it.
 const SIZE: f64 = 100.0;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use annulus::config::dskit::running::merge_runtime_files;
+use annulus::internal::dskit::running::merge_runtime_files;
 use annulus_core::inspect::RuntimeFile;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use annulus::readers::{StoreOptions, StoreReader};
+use annulus::internal::readers::{StoreOptions, StoreReader};
 use annulus::stores::consul::ConsulOptions;
 use annulus::stores::etcd::EtcdOptions;
 use serde::Deserialize;

@@ -25,6 +25,7 @@ impl Snapshot {
     ///
     /// The shares describe [`Snapshot::get`]. That lookup includes read-only instances, whereas a tenant's shard does
     /// not. The first call visits every token. The result is cached until health or topology changes.
+    #[doc(hidden)]
     #[must_use]
     pub fn availability(&self) -> Availability {
         *self.health.availability.get_or_init(|| self.compute_availability())

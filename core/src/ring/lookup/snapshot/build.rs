@@ -61,6 +61,7 @@ impl Snapshot {
 
     /// Builds a snapshot for a new value of the same ring or a new time, reusing this one. A heartbeat touches only its
     /// own instance. The indexes are updated only if an instance was added, removed or changed.
+    #[doc(hidden)]
     #[must_use]
     pub fn with_health(&self, ring: &Desc, health_at: Duration) -> Self {
         self.with_times(ring, health_at, health_at, &NO_SIGHTINGS)
@@ -68,6 +69,7 @@ impl Snapshot {
 
     /// Like [`Snapshot::with_health`], for when `health_at` lags the wall `clock`, as during a store outage. Future
     /// timestamps are detected against `clock`, and `sightings` decides when each heartbeat counts as sent.
+    #[doc(hidden)]
     #[must_use]
     pub fn with_times(&self, ring: &Desc, health_at: Duration, clock: Duration, sightings: &Sightings) -> Self {
         let times = Times { health: health_at, clock };
@@ -93,6 +95,7 @@ impl Snapshot {
 
     /// Estimates the work to build a snapshot of `ring` from this one, in tokens to sort. Returns 0 if only heartbeats
     /// changed. Use it to decide whether to build on a latency-sensitive thread.
+    #[doc(hidden)]
     #[must_use]
     pub fn tokens_to_arrange(&self, ring: &Desc) -> usize {
         /// Updating one token in a large ring costs as much as sorting this many in a full rebuild.

@@ -29,6 +29,7 @@ impl InstanceCounts {
 
 impl Snapshot {
     /// Returns the instance counts for the whole ring, for example to divide a service-wide limit among instances.
+    #[doc(hidden)]
     #[must_use]
     pub fn counts(&self) -> InstanceCounts {
         let mut all = InstanceCounts::default();
@@ -37,6 +38,7 @@ impl Snapshot {
     }
 
     /// Returns the instance counts by zone. Instances without a zone are listed under the empty name.
+    #[doc(hidden)]
     #[must_use]
     pub fn counts_by_zone(&self) -> BTreeMap<Arc<str>, InstanceCounts> {
         let mut zones: BTreeMap<Arc<str>, InstanceCounts> = BTreeMap::new();

@@ -112,6 +112,7 @@ impl Shard {
     ///
     /// # Errors
     /// As [`Shard::get`].
+    #[doc(hidden)]
     pub fn get_with(&self, key: u32, op: Operation, strategy: Strategy) -> Result<ReplicationSet, RingError> {
         let chosen = self.snapshot.choose_healthy(self.view().topology(), key, op, strategy)?;
         Ok(self.set(chosen))
