@@ -240,9 +240,9 @@ pub mod migration {
 /// The snapshots that lookups read, their results, and plans for changes of a ring.
 pub mod ring {
     pub use annulus_core::ring::{
-        Balance, Batch, CallError, Desc, InstanceState, KeyRange, LookupStrategy, MergeStrategy, Operation, Owner,
-        Placement, Plan, PlanError, PlannedChange, PlannedInstance, Quorum, RangeMove, Replicas, ReplicationSet, Rest,
-        RingError, RingInstance, RingOptions, Shard, Shift, Snapshot, Transfer, key_hash,
+        Balance, Batch, CallError, Desc, Instance, InstanceState, KeyRange, LookupStrategy, MergeStrategy, Operation,
+        Owner, Placement, Plan, PlanError, PlannedChange, PlannedInstance, Quorum, RangeMove, Replicas, ReplicationSet,
+        Rest, RingError, RingInstance, RingOptions, Shard, Shift, Snapshot, Transfer, key_hash,
     };
 
     /// Partition rings, in which keys belong to partitions and each partition has one or more owning instances.

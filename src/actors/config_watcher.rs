@@ -28,6 +28,7 @@ use crate::env::Env;
 
 /// The current state of the runtime configuration.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
 pub struct RuntimeView {
     /// The last configuration that loaded successfully.
     pub config: RuntimeConfig,

@@ -346,6 +346,7 @@ pub struct Drill {
 /// An event from `/api/v1/events`, for clients that only track rings. [`NodeEvent`](crate::NodeEvent) has all events.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum RingEvent {
     /// The set of instances, their tokens or their states changed.
     RingChanged {

@@ -125,6 +125,7 @@ pub enum CompareError {
 /// The error returned by [`Node::drill`](super::Node::drill) when no actor has the given name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown actor {name:?}; valid names are {}", .known.join(", "))]
+#[non_exhaustive]
 pub struct UnknownActor {
     /// The requested name.
     pub name: String,

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use annulus::config::{
     ByteSize, Config, ConfigError, FileError, Loaded, Loader, MultiKvConfig, Origin, Profile, RingConfig,
-    RuntimeConfig, StoreKind, StoreName, reference,
+    RuntimeConfig, StoreKind, StoreName,
 };
+use annulus::internal::configuration_reference;
 use annulus::internal::dskit::{Converter, Program};
 use annulus::internal::runtime::RuntimeError;
 use proptest::prelude::*;
@@ -657,7 +658,7 @@ fn config_deserializes_when_nested_in_a_host_config() {
 #[test]
 fn the_checked_in_reference_is_the_generated_one() {
     let path = annulus_testkit::root().join("docs/reference/configuration.md");
-    let expected = reference::markdown();
+    let expected = configuration_reference();
     if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
         fs::write(&path, &expected).unwrap();
     }

@@ -651,11 +651,12 @@ async fn unreachable_store_returns_503() {
 #[tokio::test]
 async fn a_body_that_is_too_large_is_refused() {
     let served = served(config()).await;
-    let head = format!("PUT {KEY} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n", http::MAX_BODY + 1);
-    let body = vec![b' '; http::MAX_BODY + 1];
+    let head =
+        format!("PUT {KEY} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n", annulus::internal::MAX_BODY + 1);
+    let body = vec![b' '; annulus::internal::MAX_BODY + 1];
     assert!(served.raw(&[head.as_bytes(), &body].concat()).await.starts_with("HTTP/1.1 413 "));
     // A value within the body limit but too large for gossip.
-    let large = format!(r#"{{"a": "{}"}}"#, "x".repeat(http::MAX_BODY - 10));
+    let large = format!(r#"{{"a": "{}"}}"#, "x".repeat(annulus::internal::MAX_BODY - 10));
     assert_eq!(served.put(KEY, large).await.0, 413);
     served.end().await;
 }

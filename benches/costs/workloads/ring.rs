@@ -4,10 +4,9 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use annulus::kv::Kv;
-use annulus::ring::Desc;
+use annulus::ring::{Desc, Instance};
 use annulus::testing::{Cluster, RING};
 use annulus::{Node, Operation, RingHandle};
-use annulus_core::ring::Instance;
 use annulus_costs::section;
 use anyhow::{Context, Result, ensure};
 

@@ -5,8 +5,9 @@ mod convert;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use annulus::config::{Config as Settings, ConfigError, ConfigProblem, Loaded, reference};
+use annulus::config::{Config as Settings, ConfigError, ConfigProblem, Loaded};
 use annulus::http::Server;
+use annulus::internal::configuration_reference;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
@@ -77,7 +78,7 @@ impl ConfigCommand {
                 output.print(&json!({ "settings": loaded.rows() }), || loaded.to_yaml())?;
             }
             Self::Reference => {
-                let text = reference::markdown();
+                let text = configuration_reference();
                 output.print(&json!({ "markdown": text }), || text.clone())?;
             }
             Self::Convert(arguments) => arguments.run(ca_cert, output)?,

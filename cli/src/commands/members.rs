@@ -66,7 +66,7 @@ const fn mark(state: MemberState) -> Highlight {
 
 /// Returns a summary line of the zones, or an empty string if no member announces a zone.
 fn zones(zones: &[ZoneStatus]) -> String {
-    let of = |ZoneStatus { zone, members, bridges }: &ZoneStatus| {
+    let of = |ZoneStatus { zone, members, bridges, .. }: &ZoneStatus| {
         let bridges = if *bridges == 0 { "NO BRIDGE".to_owned() } else { format!("bridges {bridges}") };
         format!("{} (live members {members}, {bridges})", cell(zone))
     };

@@ -277,7 +277,7 @@ fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &ApiRespons
     for gate in status.gates.iter().filter(|gate| !gate.open) {
         rows.add(format!("{} gate", gate.state()), format!("{}: {}", gate.name, gate.reason));
     }
-    for LargeValue { key, size, limit } in &status.large_values {
+    for LargeValue { key, size, limit, .. } in &status.large_values {
         rows.add("large value", format!("{key}: {size} of at most {limit} bytes in {secondary}"));
     }
     for ShadowStatus { ring, compared, mismatched, .. } in &answer.shadow_lookups {
@@ -419,7 +419,7 @@ fn ring_parity(rows: &mut Rows, key: &str, ring: &RingParity) {
     add("only in primary", ids(&ring.only_primary));
     add("only in secondary", ids(&ring.only_secondary));
     add("differing", ids(&ring.differing));
-    let Fields { addr, state, tokens, zone, registered, other } = ring.fields;
+    let Fields { addr, state, tokens, zone, registered, other, .. } = ring.fields;
     let fields = [
         ("addr", addr),
         ("state", state),
@@ -435,7 +435,7 @@ fn ring_parity(rows: &mut Rows, key: &str, ring: &RingParity) {
     }
     add("in flight", ring.in_flight.to_string());
     add("tombstones", format_sides(ring.tombstones));
-    let Heartbeats { p50, p99, max } = ring.heartbeats;
+    let Heartbeats { p50, p99, max, .. } = ring.heartbeats;
     add("heartbeat difference", format!("p50 {p50} s, p99 {p99} s, max {max} s"));
 }
 
@@ -445,7 +445,7 @@ fn format_sides(sides: Sides<usize>) -> String {
 }
 
 /// Formats a count and its ids as `3: a, b, c`, or `0`.
-fn ids(Ids { count, ids }: &Ids) -> String {
+fn ids(Ids { count, ids, .. }: &Ids) -> String {
     let more = and_more(count.saturating_sub(ids.len()));
     if *count == 0 { "0".to_owned() } else { format!("{count}: {}{more}", ids.join(", ")) }
 }

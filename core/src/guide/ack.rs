@@ -17,6 +17,7 @@ const MAX_SKEW_MS: u64 = 1000;
 
 /// A node's status report, sent after each decision and again whenever the status changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Ack {
     /// The decision that the node follows.
     pub epoch: EpochId,
@@ -44,6 +45,7 @@ pub struct Ack {
 
 /// The participants in a guided migration, as seen from one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Fleet {
     /// The live Annulus nodes, each with its latest acknowledgement.
     pub nodes: BTreeMap<String, Option<Ack>>,

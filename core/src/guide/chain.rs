@@ -19,6 +19,7 @@ pub struct Chain(BTreeMap<EpochId, Epoch>);
 
 /// An inconsistency in the decision log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Break {
     /// The affected decision.
     pub at: EpochId,

@@ -161,6 +161,7 @@ pub struct Epoch {
 
 /// The identifier of a decision. IDs are ordered by number, then by hash.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct EpochId {
     /// The decision's sequence number.
     pub number: u64,

@@ -26,6 +26,7 @@ pub enum Law {
 
 /// A violation of a merge law.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct BrokenLaw {
     /// The law that was violated.
     pub law: Law,

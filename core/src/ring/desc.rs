@@ -35,7 +35,6 @@ pub struct Desc {
 
 impl Desc {
     /// Iterates over all instances except tombstones, in id order. Includes unhealthy instances.
-    #[doc(hidden)]
     pub fn live(&self) -> impl Iterator<Item = (&Arc<str>, &Instance)> {
         self.instances.iter().filter(|(_, instance)| !instance.state.is_left())
     }
@@ -92,6 +91,7 @@ pub struct Instance {
     pub versions: BTreeMap<u64, u64>,
     /// Protobuf fields that this version does not recognise. They are preserved and sent with the entry.
     #[serde(skip)]
+    #[doc(hidden)]
     pub unknown: UnknownFields,
 }
 

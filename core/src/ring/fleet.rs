@@ -12,6 +12,7 @@ use crate::cold::ColdSort as _;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "lowercase")]
+#[non_exhaustive]
 pub enum NodeState {
     /// The node has failed.
     Dead,
@@ -87,6 +88,7 @@ impl<'a> SeenInstance<'a> {
 
 /// One node of the fleet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ListedNode {
     /// The node's id if it is known, or else its member name.
     pub id: String,

@@ -25,6 +25,7 @@ const MAX_LISTED: usize = 20;
 /// The result of comparing a ring in two stores. The primary is the store that nodes read, and the secondary is the
 /// other.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct RingParity {
     /// The number of instances in each store, excluding tombstones.
     pub instances: Sides<usize>,
@@ -56,6 +57,7 @@ pub struct RingParity {
 
 /// A value for each of the two stores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Sides<T> {
     /// The value for the store that nodes read.
     pub primary: T,
@@ -65,6 +67,7 @@ pub struct Sides<T> {
 
 /// A count of instances and the ids of the first twenty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Ids {
     /// The total number of instances.
     pub count: usize,
@@ -74,6 +77,7 @@ pub struct Ids {
 
 /// The number of instances that differ between two stores, by field.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Fields {
     /// Instances whose `addr` differs.
     pub addr: usize,
@@ -91,6 +95,7 @@ pub struct Fields {
 
 /// The distribution of heartbeat gaps between two stores, in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Heartbeats {
     /// The median gap.
     pub p50: u64,

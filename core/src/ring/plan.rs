@@ -92,6 +92,7 @@ pub enum PlanError {
 /// The predicted effect of changes to a ring. New tokens are random, so the real figures will differ slightly. The same
 /// ring and changes always produce the same plan.
 #[derive(Clone, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
 pub struct Plan {
     /// The number of keys that instances would gain, summed over all instances.
     pub keys_to_copy: u64,
@@ -112,6 +113,7 @@ pub struct Plan {
 /// How evenly keys are spread over the instances that have tokens. Loads are relative to the mean, so 1 is an even
 /// share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[non_exhaustive]
 pub struct Balance {
     /// The smallest relative load.
     pub least: f64,
@@ -140,6 +142,7 @@ impl Balance {
 
 /// The effect of a plan on one instance. A key counts whether the instance is its first replica or a later one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
 pub struct PlannedInstance {
     /// The instance's id.
     #[serde(serialize_with = "super::desc::serialize_text")]

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 /// Why an actor died.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", content = "message", rename_all = "lowercase")]
+#[non_exhaustive]
 pub enum Death {
     /// The actor panicked. Contains the panic message.
     Panic(String),

@@ -6,6 +6,7 @@ use annulus_core::ring::{RangeMove, Shift, Snapshot};
 
 /// The key ranges that a node gained and lost between two snapshots of a ring.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct RangeChange {
     /// The ring before the change.
     pub before: Arc<Snapshot>,

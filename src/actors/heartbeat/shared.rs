@@ -26,6 +26,7 @@ use crate::task::watch;
 
 /// The status of this node's instance in a ring.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
 pub struct OwnInstance {
     /// The instance's state; `PENDING` until it is registered.
     pub state: InstanceState,

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 /// A zone that members advertise for zone-aware routing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ZoneStatus {
     /// The zone's name.
     pub zone: String,

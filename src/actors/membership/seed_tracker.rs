@@ -40,6 +40,7 @@ const STOP_TIME: Duration = Duration::from_secs(2);
 
 /// The status of one address of a seed, or of a seed that has no address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct SeedStatus {
     /// The seed as written in `memberlist.join_members`.
     pub seed: String,

@@ -59,6 +59,7 @@ impl RestartPolicy {
 /// The supervision state of an actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[non_exhaustive]
 pub enum ActorState {
     /// Handling messages.
     Running,

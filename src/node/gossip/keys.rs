@@ -10,6 +10,7 @@ use crate::node::Node;
 
 /// A description of one key in a node's keyring. It contains no key material.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct KeyStatus {
     /// The key's [id](Key::id), which is the same on every node.
     pub id: String,

@@ -21,6 +21,7 @@ use crate::node::error::LabelError;
 
 /// The cluster labels that a node sends, accepts and has seen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct LabelStatus {
     /// The label that this node sends, or empty for no label.
     pub label: String,
@@ -54,6 +55,7 @@ pub enum LabelStep {
 
 /// The next step of a label change on one node, and the members that block it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct LabelPlan {
     /// The target label.
     pub to: String,

@@ -11,6 +11,7 @@ use super::*;
 use crate::stores::arbitrary;
 use crate::stores::remote::Pair;
 use crate::stores::target::Target;
+use annulus_core::kv::StoreError;
 
 fn pair(key: &str, value: &str, version: u64) -> Pair {
     Pair { key: key.to_owned(), value: value.as_bytes().to_vec(), version }

@@ -14,6 +14,7 @@ use super::*;
 use crate::stores::arbitrary;
 use crate::stores::remote::Pair;
 use crate::stores::target::Target;
+use annulus_core::kv::StoreError;
 
 fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { cluster_id: 7, revision })

@@ -244,7 +244,7 @@ fn show(plan: &Plan) -> String {
         percent(plan.share_of_primaries)
     );
     let mut balance = Table::new(&["BALANCE", "MIN", "MAX", "DEVIATION"]);
-    for (when, Balance { least, most, deviation }) in [("before", plan.before), ("after", plan.after)] {
+    for (when, Balance { least, most, deviation, .. }) in [("before", plan.before), ("after", plan.after)] {
         balance.row([when.to_owned(), percent(least), percent(most), percent(deviation)]);
     }
     text += &balance.into_text();

@@ -10,6 +10,7 @@ use crate::ring::parity::{Ids, Sides};
 
 /// The result of one comparison of the primary and secondary stores.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ParityReport {
     /// The time of the comparison, in milliseconds since the Unix epoch.
     pub at_unix_ms: u64,
@@ -46,6 +47,7 @@ pub struct ParityReport {
 
 /// The differences between the two stores in one non-ring value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ValueParity {
     /// The number of the primary's entries that are missing or older in the secondary. A tombstone counts only if it
     /// would remove a live entry.

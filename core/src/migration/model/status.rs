@@ -13,6 +13,7 @@ use crate::wording::list;
 
 /// A snapshot of a multi store's state. Durations are in milliseconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct MigrationStatus {
     /// The current phase.
     pub phase: Phase,
@@ -68,6 +69,7 @@ pub struct MigrationStatus {
 
 /// A summary of the last comparison of the stores.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ParitySummary {
     /// The age of the comparison, in milliseconds.
     pub age_ms: u64,
@@ -83,6 +85,7 @@ pub struct ParitySummary {
 
 /// The progress of the backfill, which copies existing keys to the secondary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct BackfillStatus {
     /// Whether a backfill is running.
     pub running: bool,
@@ -114,6 +117,7 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 
 /// The progress of a restore from the secondary into the primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct RestoreStatus {
     /// Whether operations are held until the restore finishes.
     pub holds: bool,
@@ -131,6 +135,7 @@ pub struct RestoreStatus {
 
 /// A value in the primary that is near or above the secondary's size limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct LargeValue {
     /// The value's key.
     pub key: String,

@@ -67,6 +67,7 @@ pub enum Shift {
 
 /// A key range whose replicas changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct RangeMove {
     /// The keys.
     pub range: KeyRange,

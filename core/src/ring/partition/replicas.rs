@@ -12,6 +12,7 @@ use crate::ring::lookup::snapshot::{ReplicationSet, Snapshot};
 
 /// A partition and the instances that serve it.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct PartitionReplicas {
     /// The partition's number.
     pub partition: i32,

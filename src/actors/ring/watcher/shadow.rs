@@ -27,6 +27,7 @@ pub(crate) struct ShadowRing {
 
 /// Statistics of shadow lookups, which compare a ring's results in the primary and secondary stores.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ShadowStatus {
     /// The ring's name.
     pub ring: String,
@@ -41,6 +42,7 @@ pub struct ShadowStatus {
 
 /// A lookup whose result differed between the two stores.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Mismatch {
     /// The time of the lookup, in milliseconds since the Unix epoch.
     pub at_unix_ms: u64,

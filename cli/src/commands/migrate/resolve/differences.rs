@@ -80,7 +80,7 @@ impl Differences {
             let how = match difference {
                 Difference::OnlyPrimary => format!("only in {primary}"),
                 Difference::OnlySecondary => format!("only in {secondary}"),
-                Difference::Entries(ValueParity { missing_in_secondary, missing_in_primary }) => format!(
+                Difference::Entries(ValueParity { missing_in_secondary, missing_in_primary, .. }) => format!(
                     "{} missing or older in {primary}, {missing_in_secondary} in {secondary}",
                     counted(missing_in_primary, "entry", "entries")
                 ),
