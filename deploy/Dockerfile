@@ -1,9 +1,9 @@
 # syntax=docker/dockerfile:1
 # The agent and its commands, and nothing else: no shell, no libraries, no root.
 #
-#   docker build -f deploy/Dockerfile -t annulus:0.1.6 .
+#   docker build -f deploy/Dockerfile -t annulus:0.2.0 .
 #   docker buildx build -f deploy/Dockerfile --sbom=true --provenance=true --build-arg REVISION="$(git rev-parse HEAD)" \
-#       -t registry.example.org/annulus:0.1.6 --push .
+#       -t registry.example.org/annulus:0.2.0 --push .
 FROM rust:1-alpine AS build
 # Alpine's C library is musl, with which programs are static.
 RUN apk add --no-cache musl-dev ca-certificates
@@ -23,7 +23,7 @@ FROM scratch
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="annulus" \
       org.opencontainers.image.description="A node of a hash ring, and the commands that ask it" \
-      org.opencontainers.image.version="0.1.6" \
+      org.opencontainers.image.version="0.2.0" \
       org.opencontainers.image.revision="$REVISION" \
       org.opencontainers.image.licenses="MIT OR Apache-2.0"
 COPY --from=build /rootfs /

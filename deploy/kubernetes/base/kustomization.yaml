@@ -9,7 +9,7 @@ resources:
   - disruption-budget.yaml
   - network-policy.yaml
 images:
-  - { name: annulus, newTag: 0.1.6 }
+  - { name: annulus, newTag: 0.2.0 }
 labels:
   - pairs: { app.kubernetes.io/part-of: annulus }
 configMapGenerator:
