@@ -13,7 +13,8 @@ use crate::wire::NodeName;
 pub(super) struct TooOld {
     /// The member that catching up is waiting for.
     pub(super) awaited: Option<NodeName>,
-    /// The last member that catching up has waited for, until the node has caught up from it or from a source.
+    /// The last member that catching up has waited for, until the node has caught up from it, or from a source while
+    /// the member was alive.
     pub(super) missed: Option<NodeName>,
     /// The live members that an operator has told this node to go on without.
     skipped: BTreeSet<NodeName>,
@@ -43,7 +44,7 @@ pub(super) fn without_pages(peers: &[Peer]) -> impl Iterator<Item = &NodeName> {
 pub(super) fn describe(peer: &NodeName) -> String {
     format!(
         "{peer} runs a release of Annulus that is too old to transfer its keys. Upgrade all nodes to 0.1.6 first, or \
-         stop all nodes before you start this release. If {peer} already runs 0.1.6, shorten its metadata, which \
-         leaves no room to announce transfers"
+         stop all nodes before you start this release. If {peer} already runs 0.1.6, shorten its metadata or its \
+         http.advertise, which leave no room to announce transfers"
     )
 }

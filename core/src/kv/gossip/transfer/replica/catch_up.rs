@@ -81,8 +81,9 @@ impl Replica {
             return Needs { pass, ..Needs::default() };
         }
         let has_waited = keys > 0 || !view.awaits_summaries || view.since(self.progress_at) >= EMPTY_SOURCE_WAIT;
+        // A source that is found only after the member has stopped may have waited for it too, and lack the same keys.
+        self.too_old.missed.take_if(|missed| view.store.peers.iter().any(|peer| peer.name == *missed));
         if has_waited && self.too_old.awaited.is_none() {
-            self.too_old.missed = None;
             self.finish(view.store, Standing::Source);
         }
         Needs::default()
@@ -100,8 +101,9 @@ impl Replica {
         }
         if let Some(peer) = self.too_old.find(&view.store.peers) {
             self.resume_catching_up(view.now.mono);
-            self.too_old.awaited = Some(peer.clone());
-            self.too_old.missed = Some(peer.clone());
+            if self.too_old.awaited.replace(peer.clone()).as_ref() != Some(peer) {
+                self.too_old.missed = Some(peer.clone());
+            }
         } else if self.too_old.awaited.take().is_some() {
             // Start again, because the member may have become the only source with keys.
             self.copies.clear();

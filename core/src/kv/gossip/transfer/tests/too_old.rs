@@ -77,14 +77,16 @@ fn an_empty_source_does_not_hide_the_keys_of_a_member_that_gains_pages() {
 }
 
 #[test]
-fn a_node_reports_missing_keys_if_the_member_stops_with_the_only_copy() {
+fn every_waiting_node_reports_missing_keys_if_the_member_stops_with_the_only_copy() {
     let mut fleet = with_too_old(1);
-    let member = add_waiting(&mut fleet);
+    let members = [add_waiting(&mut fleet), add_waiting(&mut fleet), add_waiting(&mut fleet)];
     fleet.set_live(0, false);
-    fleet.pass(SECOND);
-    let status = fleet.status(member);
-    assert_eq!(status.progress, None);
-    assert!(status.incomplete.unwrap().contains("n0 was too old"));
+    fleet.pass(30 * SECOND);
+    for member in members {
+        let status = fleet.status(member);
+        assert_eq!(status.progress, None);
+        assert!(status.incomplete.is_some_and(|text| text.contains("n0 was too old")), "n{member}");
+    }
 }
 
 #[test]
