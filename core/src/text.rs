@@ -39,6 +39,9 @@ pub enum TextError {
     /// The bytes have the byte order mark of UTF-16, but are not valid in that encoding.
     #[error("it is incomplete or damaged UTF-16; save the text as UTF-8")]
     DamagedUtf16,
+    /// A certificate or key is not text in a supported encoding.
+    #[error("it is not PEM, but a binary format such as DER, or UTF-32, or UTF-16 without a byte order mark")]
+    NotPem,
     /// The text contains a NUL character, as partly written files and those in other Unicode encodings do.
     #[error(
         "line {line}: contains a NUL character; the file is damaged, or is not text, or is UTF-32 or UTF-16 without a \
@@ -112,8 +115,8 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
 /// Fails if the file is in an unsupported encoding.
 pub fn decode_pem(bytes: &[u8]) -> Result<String, TextError> {
     let decoded = Decoded::new(bytes);
-    if !decoded.text.contains("-----BEGIN") {
-        decoded.check_nul()?;
+    if decoded.text.contains('\0') && !decoded.text.contains("-----BEGIN") {
+        return Err(TextError::NotPem);
     }
     if decoded.is_utf16 && decoded.is_malformed {
         return Err(TextError::DamagedUtf16);

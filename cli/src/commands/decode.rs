@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use annulus_core::kv::pair::{KeyValuePair, read_state};
-use annulus_core::text::{self, TextError};
+use annulus_core::text;
 use annulus_core::wire::inspect::{self, Inspected, Inspection};
 use annulus_core::wire::{Key, Keyring, Label, Message, PacketOptions, StreamMessage, StreamSide};
 use anyhow::Context;
@@ -73,7 +73,7 @@ enum Transport {
 
 impl Decode {
     pub(crate) fn run(self, output: Format) -> anyhow::Result<ExitCode> {
-        let Capture { bytes, not_text } = self.read()?;
+        let Capture { bytes, is_assumed_raw } = self.read()?;
         let options = self.options()?;
         let is_stream = self.stream || self.transport == Transport::Tcp;
         let seen = match self.transport {
@@ -87,8 +87,8 @@ impl Decode {
         let Some(stop) = seen.error else { return Ok(ExitCode::SUCCESS) };
         print_stderr(&format!("annulus: {}, byte {}: {}", stop.stage.name(), stop.offset, escape(&stop.reason)));
         // Hex in an unsupported encoding must not be mistaken for a damaged packet.
-        if let Some(error) = not_text {
-            print_stderr(&format!("annulus: the input was read as raw bytes. If it was meant as hex: {error}"));
+        if is_assumed_raw {
+            print_stderr("annulus: the input was read as raw bytes. Hex cannot be UTF-16 without a byte order mark");
         }
         Ok(ExitCode::FAILURE)
     }
@@ -111,23 +111,20 @@ impl Decode {
         let name =
             self.file.as_ref().map_or_else(|| "standard input".to_owned(), |path| escape(&path.display().to_string()));
         let is_binary = |symbol: char| symbol.is_control() && !symbol.is_whitespace();
-        let not_text = match (!self.raw).then(|| text::decode(&input)) {
-            Some(Ok(text)) if !text.contains(is_binary) => {
-                let bytes = hex::parse(&text).with_context(|| format!("{name} is not hex; use --raw for raw bytes"))?;
-                return Ok(Capture { bytes: bytes.into(), not_text: None });
-            }
-            Some(Err(error)) => Some(error),
-            Some(Ok(_)) | None => None,
-        };
-        Ok(Capture { bytes: input.into(), not_text })
+        let text = (!self.raw).then(|| text::decode(&input).ok()).flatten();
+        if let Some(text) = text.filter(|text| !text.contains(is_binary)) {
+            let bytes = hex::parse(&text).with_context(|| format!("{name} is not hex; use --raw for raw bytes"))?;
+            return Ok(Capture { bytes: bytes.into(), is_assumed_raw: false });
+        }
+        Ok(Capture { bytes: input.into(), is_assumed_raw: !self.raw })
     }
 }
 
 /// The bytes to decode.
 struct Capture {
     bytes: Bytes,
-    /// The reason why the input was read as raw bytes without `--raw`.
-    not_text: Option<TextError>,
+    /// Whether the input was read as raw bytes without `--raw`.
+    is_assumed_raw: bool,
 }
 
 /// Returns the inspection as JSON. Adds a field `kv` to each message that carries store data, and `announcements` to

@@ -77,6 +77,8 @@ fn a_refusal_names_the_cause() {
 fn pem_in_an_unsupported_encoding_is_refused_with_the_cause() {
     let error = decode_pem(&utf16("-----BEGIN\n", u16::to_le_bytes)).unwrap_err().to_string();
     assert!(error.contains("UTF-16 without a byte order mark"), "{error}");
+    let error = decode_pem(b"\x30\x82\x01\x00").unwrap_err().to_string();
+    assert!(error.contains("DER"), "{error}");
 }
 
 #[test]
