@@ -68,13 +68,11 @@ impl Node {
     /// - `code` is a snake-case identifier for alerts. Choose one that is not a [`ProblemCode`](crate::ProblemCode).
     /// - `subject` names the affected object, and may be empty.
     /// - `text` should state what is wrong, why it matters and what to do.
-    #[doc(hidden)]
     pub fn raise_problem(&self, code: &'static str, subject: &str, severity: Severity, text: impl Into<String>) {
         self.system.events.raise_named(code, subject, severity, text.into());
     }
 
     /// Clears the problem with this code and subject, if it is active.
-    #[doc(hidden)]
     pub fn clear_problem(&self, code: &'static str, subject: &str) {
         self.system.events.clear_named(code, subject);
     }

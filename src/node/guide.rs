@@ -107,14 +107,6 @@ impl Node {
         })
     }
 
-    /// Returns the time left in the current step of the guided migration. Returns `None` unless this node is the leader
-    /// and the step can time out.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn guide_countdown(&self) -> Option<Countdown> {
-        self.system.guide.as_ref()?.0.countdown()
-    }
-
     /// Returns this node's migration stage, or `None` if `kv.store` is not `multi`.
     ///
     /// In a guided migration this is the decided stage. Otherwise it is derived from how the node uses its stores.

@@ -96,7 +96,6 @@ impl Node {
     ///
     /// # Errors
     /// Returns the node's [`Exit`] if the node has shut down.
-    #[doc(hidden)]
     pub async fn pulse(&self) -> Result<(), Exit> {
         let task = task::spawn_on(&self.system.handle, async {});
         tokio::select! {

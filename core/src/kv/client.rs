@@ -20,7 +20,7 @@ use super::value::{Mergeable, TypeMismatch, Value};
 
 /// A client for values of type `T` in a store. Keys are relative to the client's prefix. Clones share the store.
 ///
-/// A codec for `T` must be registered for the prefix ([`Codecs::register`](super::Codecs::register)).
+/// A codec for `T` must be registered for the prefix, as `NodeBuilder::values` does.
 ///
 /// ```
 /// # use annulus_core::clock::Now;

@@ -19,8 +19,7 @@ use crate::shared_map::Change;
 
 /// The stored form of a ring: its instances by id.
 ///
-/// Every instance's tokens must be sorted and distinct, and a LEFT entry must have none. If you modify the map
-/// directly, use [`Instance::normalize`] to maintain this.
+/// Every instance's tokens must be sorted and distinct, and a LEFT entry must have none.
 ///
 /// Clones share structure, so cloning is cheap and a heartbeat does not copy the whole ring.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

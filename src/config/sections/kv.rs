@@ -125,8 +125,7 @@ impl KvConfig {
     ///
     /// A guided migration stores its decisions and acknowledgements under this name, because the records themselves
     /// refer to a custom store only by a placeholder. Only nodes with the same two stores therefore read and
-    /// acknowledge the decisions. Any other node never acknowledges them and so
-    /// blocks the migration.
+    /// acknowledge the decisions. Any other node never acknowledges them and so blocks the migration.
     pub(crate) fn migration_scope(&self) -> Option<String> {
         self.multi.names().into_iter().any(StoreName::is_custom).then(|| self.multi.pair_name())
     }

@@ -119,7 +119,7 @@ impl PlanArgs {
             }
             (None, name) => {
                 let name = segment(name.as_deref().unwrap_or_default())?;
-                let status: ApiResponse<PlacedRing> = client.get(&format!("/api/v1/rings/{name}?tokens")).await?;
+                let status: ApiResponse<RingStatus> = client.get(&format!("/api/v1/rings/{name}?tokens")).await?;
                 from_status(&status)?
             }
         };
@@ -167,15 +167,6 @@ struct CurrentRing {
     options: RingOptions,
 }
 
-/// A ring in Annulus's API format. Nodes omit `placement` if it is the default.
-#[derive(Deserialize)]
-struct PlacedRing {
-    #[serde(flatten)]
-    status: RingStatus,
-    #[serde(default)]
-    placement: Placement,
-}
-
 /// The JSON of a Grafana ring page, reduced to the fields that the plan needs.
 #[derive(Deserialize)]
 struct Page {
@@ -207,7 +198,7 @@ fn read(text: &str) -> anyhow::Result<CurrentRing> {
 }
 
 /// Converts a ring from Annulus's API format.
-fn from_status(PlacedRing { status, placement }: &PlacedRing) -> anyhow::Result<CurrentRing> {
+fn from_status(status: &RingStatus) -> anyhow::Result<CurrentRing> {
     if let Some(one) = status.instances.iter().find(|one| one.tokens > 0 && one.token_list.is_none()) {
         bail!("the tokens of {} are missing: save the ring with --tokens", escape(&one.id));
     }
@@ -215,7 +206,8 @@ fn from_status(PlacedRing { status, placement }: &PlacedRing) -> anyhow::Result<
     let instances = instances.map(|one| (one.id.clone(), instance(&one.zone, one.state, one.token_list.clone())));
     let replication_factor = status.replication_factor;
     let zone_awareness = status.zone_awareness;
-    let options = RingOptions { replication_factor, zone_awareness, placement: *placement, ..RingOptions::default() };
+    let options =
+        RingOptions { replication_factor, zone_awareness, placement: status.placement, ..RingOptions::default() };
     Ok(CurrentRing { ring: ring(instances)?, options })
 }
 

@@ -63,7 +63,7 @@ pub(crate) fn panel(call: &Call, status: &GuideStatus) -> Markup {
         section.card aria-labelledby="guided" {
             h2 id="guided" { "Guided migration" }
             p { (now(status.epoch.as_ref(), stage, is_decided)) }
-            @if let Some(left) = call.node().guide_countdown() { (countdown(left)) }
+            @if let Some(left) = status.countdown { (countdown(left)) }
             (nodes(status))
             (blockers(call.node(), status, stage))
             @if let Some(step) = status.next_steps.first() { h3 { "Next step" } (next_step(step)) }

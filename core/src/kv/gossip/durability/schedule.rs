@@ -1,6 +1,5 @@
 //! Chooses the disk's next task for all scopes, and handles the outcomes that concern the whole file.
 
-use std::borrow::{Borrow, BorrowMut};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -30,7 +29,7 @@ impl Disk {
         &mut self,
         now: Now,
         store: &GossipStore,
-        copies: &mut BTreeMap<Scope, impl BorrowMut<LocalCopy>>,
+        copies: &mut BTreeMap<Scope, impl AsRef<LocalCopy> + AsMut<LocalCopy>>,
     ) -> Option<Task> {
         let (work, task) = self.next_task(now, store, copies).or_else(|| self.next_trace(now, store))?;
         self.running = Some(Running { since: now.mono, work });
@@ -57,24 +56,23 @@ impl Disk {
         now: Now,
         store: &GossipStore,
         text: &str,
-        copies: &mut BTreeMap<Scope, impl BorrowMut<LocalCopy>>,
+        copies: &mut BTreeMap<Scope, impl AsRef<LocalCopy> + AsMut<LocalCopy>>,
     ) {
-        let is_loaded =
-            |scope| copies.get(scope).map(Borrow::<LocalCopy>::borrow).is_some_and(|copy| !copy.saved.is_pending());
+        let is_loaded = |scope| copies.get(scope).map(AsRef::as_ref).is_some_and(|copy| !copy.saved.is_pending());
         let is_in_memory = self
             .records
             .as_ref()
             .is_some_and(|records| records.values().all(|record| !record.has_keys || is_loaded(&record.scope)));
         self.found_damage(now, text, is_in_memory);
         self.records = Some(BTreeMap::new());
-        copies.values_mut().map(BorrowMut::<LocalCopy>::borrow_mut).for_each(|copy| copy.begin_new(now, store, self));
+        copies.values_mut().map(AsMut::as_mut).for_each(|copy| copy.begin_new(now, store, self));
     }
 
     fn next_task(
         &mut self,
         now: Now,
         store: &GossipStore,
-        copies: &mut BTreeMap<Scope, impl BorrowMut<LocalCopy>>,
+        copies: &mut BTreeMap<Scope, impl AsRef<LocalCopy> + AsMut<LocalCopy>>,
     ) -> Option<(Work, Task)> {
         let is_due = self.next_check <= now.mono;
         if is_due {
@@ -92,7 +90,7 @@ impl Disk {
         let is_awaited = !self.waiters.is_empty() && self.failure.is_none();
         let should_write = is_awaited || (is_due && has_changes());
 
-        let read = copies.values().map(Borrow::borrow).find_map(|copy: &LocalCopy| match &copy.saved.phase {
+        let read = copies.values().map(AsRef::as_ref).find_map(|copy: &LocalCopy| match &copy.saved.phase {
             Phase::Loading(loading) if is_due || !copy.saved.is_unreadable => {
                 let keys = Selection { scope: copy.scope.clone(), codecs: store.codecs.clone() };
                 Some((Work::Read(copy.scope.clone()), Task::Read { keys, after: loading.after.clone() }))
@@ -121,22 +119,16 @@ impl Disk {
         &mut self,
         now: Now,
         store: &GossipStore,
-        copies: &mut BTreeMap<Scope, impl BorrowMut<LocalCopy>>,
+        copies: &mut BTreeMap<Scope, impl AsRef<LocalCopy> + AsMut<LocalCopy>>,
     ) -> Option<(Work, Task)> {
         let mut batch = Batch::default();
-        for copy in copies
-            .values_mut()
-            .map(BorrowMut::<LocalCopy>::borrow_mut)
-            .filter(|copy| copy.saved.phase == Phase::Writing)
-        {
+        for copy in copies.values_mut().map(AsMut::as_mut).filter(|copy| copy.saved.phase == Phase::Writing) {
             batch.replaced.extend(copy.saved.replaced.clone());
             batch.records.push(copy.record(now, store, self));
         }
 
         let is_writable = |key: &str| {
-            let copy = Scope::shared_by(&store.codecs, key)
-                .and_then(|scope| copies.get(&*scope))
-                .map(Borrow::<LocalCopy>::borrow);
+            let copy = Scope::shared_by(&store.codecs, key).and_then(|scope| copies.get(&*scope)).map(AsRef::as_ref);
             copy.is_some_and(|copy| copy.saved.phase == Phase::Writing)
         };
         // A caller whose key is still loading, or was just deleted, gets no response, and asks again.

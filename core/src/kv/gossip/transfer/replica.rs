@@ -6,7 +6,6 @@ mod leave;
 mod lineage;
 mod repair;
 
-use std::borrow::{Borrow, BorrowMut};
 use std::time::{Duration, Instant};
 
 use self::lineage::{Delivery, Polling};
@@ -310,14 +309,14 @@ impl Replica {
     }
 }
 
-impl Borrow<LocalCopy> for Replica {
-    fn borrow(&self) -> &LocalCopy {
+impl AsRef<LocalCopy> for Replica {
+    fn as_ref(&self) -> &LocalCopy {
         &self.local
     }
 }
 
-impl BorrowMut<LocalCopy> for Replica {
-    fn borrow_mut(&mut self) -> &mut LocalCopy {
+impl AsMut<LocalCopy> for Replica {
+    fn as_mut(&mut self) -> &mut LocalCopy {
         &mut self.local
     }
 }
