@@ -47,7 +47,7 @@ async fn commands_name_both_custom_stores() {
     let (succeeded, text) = run(&["wait", "--for", "primary=postgres", "--timeout", "0s"]);
     assert!(!succeeded && text.contains("it reads redis"), "{text}");
     let (succeeded, text) = run(&["wait", "--for", "primary=mysql"]);
-    assert!(!succeeded && text.contains("unknown store") && text.contains("postgres, redis"), "{text}");
+    assert!(!succeeded && text.contains("unknown store") && text.contains("redis, postgres"), "{text}");
     node.stop().await;
 }
 
