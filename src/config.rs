@@ -31,7 +31,7 @@
 // | `text.rs` | file parsing, with resource limits |
 // | `load/layer.rs` | one source of values, checked against the table of keys |
 // | `load.rs`, `validate.rs` | merging layers into a `Config`, and checking combinations |
-// | `load/erased.rs` | warnings for protective settings that an empty value has erased |
+// | `load/erased.rs` | protective settings that an empty value has erased |
 // | `masking.rs` | hiding of secrets inside addresses and mistyped input |
 // | `validate/duplicates.rs` | checks for keys, files and ports that are used twice |
 // | `load/expand_env.rs`, `validate/placeholders.rs` | `${NAME}` expansion, and detection of unexpanded placeholders |
@@ -171,9 +171,6 @@ impl Config {
     #[must_use]
     pub fn warnings(&self) -> Vec<ConfigProblem> {
         let mut found = [&self.source_warnings.syntax[..], &self.source_warnings.ignored].concat();
-        // The application may have supplied the value after loading.
-        let erased = self.source_warnings.erased.iter();
-        found.extend(erased.filter(|warning| load::erased::is_lacking(self, &warning.key)).cloned());
         found.extend(validate::addresses::warnings(self));
         found.extend(validate::lengths::problems(self));
         found.extend(validate::stray_characters::warnings(self));

@@ -33,7 +33,7 @@ pub(crate) struct SourceWarnings {
     pub(crate) syntax: Vec<ConfigProblem>,
     /// Input that sets nothing. That can be intended, so it does not make a node unhealthy.
     pub(crate) ignored: Vec<ConfigProblem>,
-    /// Protective settings that an empty value has erased.
+    /// Protective settings that an empty value has erased. They are errors unless the application supplies them later.
     pub(crate) erased: Vec<ConfigProblem>,
 }
 
@@ -41,8 +41,8 @@ pub(crate) struct SourceWarnings {
 ///
 /// Regardless of call order, the environment overrides files, and `--set` overrides both. A later file or `--set`
 /// overrides an earlier one. Lists are replaced, not appended to. An empty value (`key:`) sets nothing, and causes a
-/// [warning](Config::warnings) if a default applies instead. An empty string or list does override, and causes a
-/// warning if it erases a secret or another protective setting.
+/// [warning](Config::warnings) if a default applies instead. An empty string or list does override. If it erases
+/// a secret or another protective setting, a node refuses to start until the application has supplied the value.
 ///
 /// Values in the environment and in `--set` are strings. Lists are comma-separated, and rings are addressed by index:
 /// `ANNULUS__RINGS__0__REPLICATION_FACTOR=2` or `--set rings.0.replication_factor=2`.
@@ -192,7 +192,7 @@ impl Loader {
         }
         let mut ignored = ignored::empty_values(&loaded, &sources.empty);
         ignored.extend(unused.iter().filter_map(|name| ignored::misnamed_variable(&loaded, name)));
-        let mut erased = sources.protections.warnings(&loaded);
+        let mut erased = sources.protections.problems(&loaded);
         let mut problems = validate::problems(&loaded.config);
         if !problems.is_empty() {
             // A warning about an invalid key probably names the cause.

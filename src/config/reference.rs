@@ -23,7 +23,7 @@ values and their sources.
   `ANNULUS__MEMBERLIST__JOIN_MEMBERS=a:7946,b:7946`. Rings are addressed by index:
   `ANNULUS__RINGS__0__REPLICATION_FACTOR=2`. An empty variable for a number or duration is ignored. A name with other
   underscores or case, such as `ANNULUS_NODE_ID`, is ignored with a warning. An empty variable for a string or list
-  applies, and causes a warning if it [erases a secret](../security.md#secrets-in-the-configuration).
+  applies, and is an error if it [erases a secret](../security.md#secrets-in-the-configuration).
 - **Templates** may put numbers and booleans in quotes, and write store names and other fixed words in any case. A key
   without a value sets nothing, and causes a warning if a default applies instead. In `node.address`, `[${POD_IP}]:9095`
   works for IPv4 and IPv6.

@@ -19,6 +19,7 @@ use std::time::Duration;
 use annulus_core::escape::hide_password;
 
 use super::error::ConfigProblem;
+use super::load::erased::is_lacking;
 use super::{Config, HttpConfig, PropagationTrackerConfig, RuntimeConfigFiles};
 
 /// Maximum length of a name or label in the wire format.
@@ -49,6 +50,7 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     memberlist::problems(&config.memberlist, &mut found);
     memberlist::durability(config, &mut found);
     memberlist::zone(config, &mut found);
+    tls::trust(config, &mut found);
     stores::problems(config, &mut found);
     root::problems(config, &mut found);
     rings::problems(config, &mut found);
@@ -60,6 +62,8 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     found.0.extend(self::duplicates::problems(config));
     found.0.extend(self::placeholders::problems(config));
     found.0.extend(self::addresses::problems(config));
+    let erased = config.source_warnings.erased.iter();
+    found.0.extend(erased.filter(|problem| is_lacking(config, &problem.key)).cloned());
     hide_passwords(config, &mut found);
     found.0
 }

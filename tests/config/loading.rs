@@ -514,6 +514,7 @@ fn valid_setting_combinations_are_accepted() {
             "memberlist.tls_enabled=true",
             "memberlist.tls_cert_path=a",
             "memberlist.tls_key_path=b",
+            "memberlist.tls_ca_path=c",
             "memberlist.tls_min_version=VersionTLS12",
             "memberlist.tls_cipher_suites=TLS_AES_128_GCM_SHA256, TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
         ],

@@ -1,6 +1,6 @@
-//! Tests that weak security settings are reported, and that secrets in the wrong place are not shown.
+//! Tests that weak security settings are refused or reported, and that secrets in the wrong place are not shown.
 
-use annulus::config::{Config, ConfigProblem, Loader, Secret, StoreKind};
+use annulus::config::{Config, ConfigError, ConfigProblem, Loader, Secret, StoreKind};
 use annulus::node::Health;
 use annulus::testing::Cluster;
 use annulus_testkit::certificates::{Authority, MemberFiles};
@@ -21,20 +21,33 @@ fn warnings(loader: Loader) -> Vec<ConfigProblem> {
     loader.load().unwrap().config.warnings()
 }
 
+/// Returns the reasons for which a node would refuse to start.
+fn refusals(config: &Config) -> Vec<ConfigProblem> {
+    match config.validate() {
+        Ok(()) => Vec::new(),
+        Err(ConfigError::Invalid(problems)) => problems,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+fn errors(loader: Loader) -> Vec<ConfigProblem> {
+    refusals(&loader.load().unwrap().config)
+}
+
 #[track_caller]
-fn assert_warns(found: &[ConfigProblem], key: &str, part: &str) {
-    assert!(found.iter().any(|warning| warning.key == key && warning.reason.contains(part)), "{key}: {found:?}");
+fn assert_names(found: &[ConfigProblem], key: &str, part: &str) {
+    assert!(found.iter().any(|problem| problem.key == key && problem.reason.contains(part)), "{key}: {found:?}");
 }
 
 #[test]
-fn an_empty_source_that_erases_a_protection_is_named() {
+fn an_empty_source_that_erases_a_protection_is_refused() {
     let (dir, loader) = file(&format!(
         "memberlist: {{ encryption_keys: ['{KEY}'], cidrs_allowed: [10.0.0.0/8] }}\n\
          http: {{ admin_token_file: /token, tls_ca_path: /ca }}\n\
          kv:\n  store: multi\n  lease_stores: [etcd]\n  consul: {{ acl_token: t }}\n  \
          etcd: {{ endpoints: ['etcd:2379'], username: u, password_file: /password }}"
     ));
-    assert_eq!(warnings(loader.clone()), []);
+    assert_eq!(errors(loader.clone()), []);
     for key in [
         "memberlist.encryption_keys",
         "memberlist.cidrs_allowed",
@@ -44,43 +57,42 @@ fn an_empty_source_that_erases_a_protection_is_named() {
         "kv.etcd.password_file",
     ] {
         let variable = format!("ANNULUS__{}", key.replace('.', "__").to_uppercase());
-        assert_warns(&warnings(loader.clone().environment_from([(&variable, "")])), key, &variable);
-        assert_warns(&warnings(loader.clone().set(format!("{key}="))), key, "--set");
+        assert_names(&errors(loader.clone().environment_from([(&variable, "")])), key, &variable);
+        assert_names(&errors(loader.clone().set(format!("{key}="))), key, "--set");
     }
     let later = dir.path().join("later.yaml");
     std::fs::write(&later, "memberlist: { encryption_keys: [] }").unwrap();
-    assert_warns(&warnings(loader.clone().file(later)), "memberlist.encryption_keys", "later.yaml");
+    assert_names(&errors(loader.clone().file(later)), "memberlist.encryption_keys", "later.yaml");
 
     let replaced = loader.clone().set("kv.consul.acl_token=").set("kv.consul.acl_token_file=/consul");
-    assert_eq!(warnings(replaced), []);
+    assert_eq!(errors(replaced), []);
     let unused = loader.clone().set("kv.store=memberlist").set("kv.consul.acl_token=");
-    assert_eq!(warnings(unused), []);
+    assert_eq!(errors(unused), []);
     let mut supplied_later = loader.environment_from([(KEYS_VARIABLE, "")]).load().unwrap().config;
     supplied_later.memberlist.encryption_keys = vec![Secret::new(KEY)];
-    assert_eq!(supplied_later.warnings(), []);
+    assert_eq!(refusals(&supplied_later), []);
 }
 
 #[test]
-fn an_empty_variable_in_a_file_is_named() {
+fn an_empty_variable_in_a_file_is_refused() {
     for value in ["${KEY}", "'${KEY}'", "[${KEY}]"] {
         let (_dir, loader) = file(&format!("memberlist:\n  encryption_keys: {value}"));
-        let found = warnings(loader.clone().expand_env_from([("KEY", "")]));
-        assert_warns(&found, "memberlist.encryption_keys", "variable KEY is empty");
-        assert_eq!(warnings(loader.expand_env_from([("KEY", KEY)])), []);
+        let found = errors(loader.clone().expand_env_from([("KEY", "")]));
+        assert_names(&found, "memberlist.encryption_keys", "variable KEY is empty");
+        assert_eq!(errors(loader.expand_env_from([("KEY", KEY)])), []);
     }
     let (_dir, optional) = file("memberlist:\n  encryption_keys: ${KEY:-}");
-    assert_eq!(warnings(optional.expand_env_from([("KEY", "")])), []);
+    assert_eq!(errors(optional.expand_env_from([("KEY", "")])), []);
 }
 
 #[tokio::test]
-async fn an_empty_variable_for_the_gossip_keys_is_a_problem_even_if_no_file_has_keys() {
+async fn an_empty_variable_for_the_gossip_keys_stops_the_start_even_if_no_file_has_keys() {
     let (_dir, loader) = file("memberlist: { bind_addr: [127.0.0.1], bind_port: 0 }");
     let config = loader.environment_from([(KEYS_VARIABLE, "")]).load().unwrap().config;
-    let node = annulus::Node::builder(config).start().await.unwrap();
-    let problems = node.problems();
-    let is_named = |problem: &annulus::Problem| problem.code == "configuration" && problem.text.contains(KEYS_VARIABLE);
-    assert!(problems.iter().any(is_named), "{problems:?}");
-    node.stop().await;
+    let report = annulus::Node::check(&config);
+    assert_names(&report.problems, "memberlist.encryption_keys", KEYS_VARIABLE);
+    let error = annulus::Node::builder(config).start().await.unwrap_err();
+    assert!(error.to_string().contains(KEYS_VARIABLE), "{error}");
 }
 
 #[test]
@@ -103,16 +115,16 @@ fn unfinished_encryption_is_a_warning_and_a_notice() {
 }
 
 #[test]
-fn tls_that_admits_every_certificate_of_the_system_is_warned_of_with_and_without_gossip() {
+fn tls_that_admits_every_certificate_of_the_system_is_refused_with_and_without_gossip() {
     let files = MemberFiles::of(&Authority::new("ours"));
     for store in [StoreKind::Memberlist, StoreKind::Consul] {
         let mut config = Config::builder("n1").store(store).build().unwrap();
         files.apply(&mut config);
-        assert_eq!(config.warnings(), []);
+        assert_eq!(refusals(&config), []);
         config.memberlist.tls_ca_path.clear();
-        assert_warns(&config.warnings(), "memberlist.tls_enabled", "tls_ca_path");
+        assert_names(&refusals(&config), "memberlist.tls_ca_path", "public CA");
         config.memberlist.tls_server_name = "members".to_owned();
-        assert_eq!(config.warnings(), []);
+        assert_eq!(refusals(&config), []);
     }
 }
 
@@ -170,6 +182,6 @@ fn an_error_about_a_typo_names_the_place_but_not_the_secret() {
 fn a_secret_that_yaml_appends_to_another_value_is_warned_of() {
     let (_dir, loader) = file("memberlist:\n  cluster_label: prod\n    encryption_keys:hunter2");
     let found = warnings(loader);
-    assert_warns(&found, "memberlist.cluster_label", "neither applied nor hidden");
+    assert_names(&found, "memberlist.cluster_label", "neither applied nor hidden");
     assert!(!format!("{found:?}").contains("hunter2"), "{found:?}");
 }

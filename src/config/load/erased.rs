@@ -1,4 +1,4 @@
-//! Warnings for secrets, key files and other protective settings that an empty value has erased.
+//! Finds the secrets, key files and other protective settings that an empty value has erased.
 //!
 //! An empty string is a valid value, and disables the protection. It is also the result of an empty Kubernetes secret
 //! or of an unset variable in a template.
@@ -57,15 +57,19 @@ impl Protections {
         }
     }
 
-    /// Returns a warning for each erased setting that the node would use.
-    pub(super) fn warnings(&self, loaded: &Loaded) -> Vec<ConfigProblem> {
-        let warning = |key: &str| {
-            let reason = self.cause(key, loaded)?;
-            let effect = if key == GOSSIP_KEYS { "gossip has no encryption keys" } else { "the node runs without it" };
-            let reason = format!("{reason}, so {effect}. Supply the value, or remove the setting from all sources");
+    /// Returns a problem for each erased setting that the node would use.
+    pub(super) fn problems(&self, loaded: &Loaded) -> Vec<ConfigProblem> {
+        let problem = |key: &str| {
+            let cause = self.cause(key, loaded)?;
+            let effect = if key == GOSSIP_KEYS {
+                "gossip would have no encryption keys"
+            } else {
+                "the node would run without it"
+            };
+            let reason = format!("{cause}, so {effect}. Supply the value, or remove the setting from all sources");
             Some(ConfigProblem { key: key.to_owned(), reason })
         };
-        keys().filter_map(warning).filter(|warning| is_lacking(&loaded.config, &warning.key)).collect()
+        keys().filter_map(problem).filter(|problem| is_lacking(&loaded.config, &problem.key)).collect()
     }
 
     /// Explains why the key is empty. Returns `None` if nothing suggests that it should have a value.

@@ -4,7 +4,7 @@
 //! security, or cut off members that support nothing else.
 
 use super::Problems;
-use crate::config::{MemberlistConfig, TlsMode, TransportKind};
+use crate::config::{Config, MemberlistConfig, TlsMode, TransportKind};
 
 /// The cipher suites that rustls supports, by their Go names.
 const SUITES: [&str; 9] = [
@@ -70,4 +70,17 @@ pub(super) fn problems(m: &MemberlistConfig, found: &mut Problems) {
             ),
         );
     }
+}
+
+/// Refuses TLS that admits every certificate of every CA that the system trusts.
+pub(super) fn trust(config: &Config, found: &mut Problems) {
+    let m = &config.memberlist;
+    // Message ports use these settings without gossip too.
+    let uses_tls = m.tls_enabled && (config.runs_gossip() || cfg!(feature = "messages"));
+    found.check(
+        !uses_tls || !m.tls_ca_path.is_empty() || !m.tls_server_name.is_empty() || m.tls_insecure_skip_verify,
+        "memberlist.tls_ca_path",
+        "is not set, and neither is tls_server_name, so the gossip and message ports would admit anyone with a \
+         certificate from a public CA; set it to the cluster's own CA, or set memberlist.tls_server_name",
+    );
 }

@@ -38,17 +38,6 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     if config.runs_gossip() {
         tls(m, &mut warn);
     }
-    // Message ports use these settings without gossip too.
-    let uses_tls = m.tls_enabled && (config.runs_gossip() || cfg!(feature = "messages"));
-    if uses_tls && m.tls_ca_path.is_empty() && m.tls_server_name.is_empty() && !m.tls_insecure_skip_verify {
-        warn(
-            "memberlist.tls_enabled",
-            "is true without tls_ca_path or tls_server_name, so the gossip and message ports admit anyone with a \
-             certificate from a CA that the system trusts, including public CAs; set memberlist.tls_ca_path to the \
-             cluster's own CA, or set memberlist.tls_server_name"
-                .to_owned(),
-        );
-    }
     if config.kv.store == StoreKind::InMemory && !m.join_members.is_empty() {
         warn(
             "memberlist.join_members",
