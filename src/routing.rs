@@ -27,9 +27,8 @@
 //!
 //! - Two nodes may briefly see different rings, and then two instances serve the same key. [Ownership is not a
 //!   lock](crate::embedding#ownership-is-not-a-lock).
-//! - A request is forwarded at most twice, so it cannot loop. After that it is served locally, which a client can also
-//!   cause by sending the header `x-annulus-hops`. A [strict](RouteLayer::strict) layer, or a node that only reads the
-//!   ring (`join: false`), responds with 503 instead.
+//! - A request is forwarded at most twice, so it cannot loop. After that, a node that does not own its key responds
+//!   with 503.
 //! - If an owner does not respond, the next owner is tried, provided that the request was never sent, or that its
 //!   method is idempotent (RFC 9110 §9.2.2) and its body is at most 64 KiB. Other requests fail with 502.
 //! - For a request that is served locally, the layer allocates only its boxed future. It also increments one metric
@@ -156,8 +155,8 @@ impl<K: Fn(&Parts) -> Option<u32>> RouteLayer<K> {
         self.with(|router| router.first_replica = true)
     }
 
-    /// Responds with 503 if a key's owners are unhealthy or the request has been forwarded too often. By default, an
-    /// instance that does not own the key serves the request in those cases.
+    /// Responds with 503 if a key's owners are unhealthy. By default, the next healthy instance on the ring then serves
+    /// the request.
     ///
     /// [`Operation::Write`] still replaces a replica that is joining or leaving. Set the [operation](Self::operation)
     /// to [`Operation::WriteNoExtend`] to prevent that too.
@@ -244,9 +243,8 @@ impl Router {
         }
         if hops(head) >= MAX_HOPS {
             self.ring.routed(RouteOutcome::TooManyHops);
-            let disagree =
-                || Destination::Unavailable("request forwarded too often: nodes disagree about the ring".to_owned());
-            return (own.is_none() || self.strict).then(disagree);
+            let reason = "request forwarded too often: nodes disagree about the ring";
+            return Some(Destination::Unavailable(reason.to_owned()));
         }
         let addresses: Vec<_> = owners().map(|owner| owner.addr.clone()).collect();
         if addresses.is_empty() {

@@ -123,10 +123,10 @@ async fn any_node_forwards_requests_to_the_owner_and_skips_dead_instances() {
     let posted = client.post(format!("http://{}/users/7", gateway.address)).body(body).send().await.unwrap();
     assert_eq!(posted.text().await.unwrap(), format!("{} 100000", owner(&ring, "7")));
 
-    // A request marked as already forwarded is served locally, which prevents loops.
+    // A request that was forwarded too often is refused, which prevents loops.
     let stranger = hosts.iter().find(|host| host.node.id() != owner(&ring, "7")).unwrap();
     let circled = client.get(format!("http://{}/users/7", stranger.address)).header("x-annulus-hops", "2");
-    assert_eq!(circled.send().await.unwrap().text().await.unwrap(), stranger.node.id());
+    assert_eq!(circled.send().await.unwrap().status(), 503);
     assert!(counted(stranger, "too_many_hops"));
 
     // One node dies under load. Others serve its keys as soon as the ring reflects that.
