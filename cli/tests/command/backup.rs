@@ -86,7 +86,9 @@ async fn restores(app: &Application, readers: &[&Application]) {
     app.remove("first").await;
     let changed = app.values().await;
     all_have(readers, &changed).await;
-    app.import(&backup, "", 0, &["counter/a: skipped", "4 skipped", "--overwrite"]);
+    app.import(&backup, "", 1, &["counter/a: skipped", "4 skipped", "--overwrite"]);
+    app.import(&backup, "--dry-run", 1, &["would be incomplete", "--skip-differing"]);
+    app.import(&backup, "--skip-differing", 0, &["4 skipped"]);
     app.import(&backup, "--overwrite --dry-run", 0, &["counter/a: would be replaced"]);
     assert_eq!(app.values().await, changed);
 
@@ -203,7 +205,7 @@ async fn a_corrupt_value_fails_an_export_and_is_repaired_by_an_import() {
     backend.write(KEYS[3], vec![0xff], None).await.unwrap();
     let incomplete = app.run("kv export", 1, &["the export failed", KEYS[3]]);
     app.import(&incomplete, "", 1, &["nothing was imported"]);
-    app.import(&backup, "", 0, &["tenants/a: skipped"]);
+    app.import(&backup, "", 1, &["tenants/a: skipped"]);
     app.import(&backup, "--overwrite", 0, &["tenants/a: replaced"]);
     assert_eq!(app.export(), backup);
 }

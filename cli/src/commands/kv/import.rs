@@ -42,6 +42,9 @@ pub(crate) struct ImportArgs {
     /// increments. Later writes and removals of entries stay in force.
     #[arg(long, conflicts_with_all = ["overwrite", "into"])]
     merge: bool,
+    /// Exit with 0 even if keys were skipped because they differ from the backup.
+    #[arg(long)]
+    skip_differing: bool,
     /// Read the JSON of `consul kv export`, `etcdctl get -w json` or etcd's gateway, and store its keys as raw values
     /// under this prefix, which must be under annulus/kv/. Annulus's own rings, leases and records are refused and
     /// named.
@@ -75,7 +78,8 @@ impl ImportArgs {
 
         drop(source);
         let printed = output.print(&report, || report.text());
-        verdict.and(printed)
+        verdict.and(printed)?;
+        if self.skip_differing { Ok(()) } else { report.check_none_skipped() }
     }
 
     fn open(&self, prefix: &str) -> Result<Source> {

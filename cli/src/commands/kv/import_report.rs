@@ -52,6 +52,17 @@ impl Report {
         if self.dry_run { self.check_capacity() } else { Ok(()) }
     }
 
+    pub(super) fn check_none_skipped(&self) -> Result<()> {
+        let tense = if self.dry_run { "would be" } else { "is" };
+        ensure!(
+            self.skipped.is_empty(),
+            "the import {tense} incomplete, because it skips {}. Pass --overwrite to replace the keys that differ \
+             from the backup, or --skip-differing to keep them",
+            count(self.skipped.len(), "key")
+        );
+        Ok(())
+    }
+
     /// Fails during a dry run if the first `checked` keys already show that all `keys` do not fit.
     pub(super) fn check_early(&self, keys: usize, checked: usize) -> Result<()> {
         let Some(ImportCapacity { needed_keys, free_keys: Some(free), max_keys, .. }) = self.capacity else {
@@ -123,9 +134,6 @@ impl Report {
         }
         if !self.refused.is_empty() {
             text += &format!(", {} refused", self.refused.len());
-        }
-        if !self.skipped.is_empty() {
-            text += "\nTo replace the skipped keys, pass --overwrite.";
         }
         text
     }

@@ -59,11 +59,11 @@ pub(super) fn keeps_raw_keys_readable(app: &Application) {
 
     app.run("kv delete annulus/kv/db", 0, &[]);
     app.run(r#"kv put annulus/kv/db {"pool":9}"#, 0, &["written"]);
-    app.import(&with_raw, "--merge", 0, &["1 skipped"]);
+    app.import(&with_raw, "--merge", 1, &["1 skipped"]);
     let with_json = app.run("kv export annulus/kv/db", 0, &[]);
 
     app.import(&with_raw, "--overwrite", 0, &["1 replaced"]);
-    app.import(&with_json, "--merge", 0, &["1 skipped"]);
+    app.import(&with_json, "--merge", 1, &["1 skipped"]);
     assert_eq!(app.run("kv get --raw annulus/kv/db", 0, &[]), "two");
     app.run("kv delete annulus/kv/db", 0, &[]);
 }

@@ -86,7 +86,7 @@ async fn raw_keys_are_compared_by_content_and_keep_their_flags() {
     assert_eq!(next_change(), b"\xff\xfe\0");
     app.run("kv export annulus/kv/old --format consul", 0, &[r#"{"key":"a","flags":7,"value":"//4A"}"#]);
 
-    app.import(file, INTO, 0, &["1 skipped"]);
+    app.import(file, INTO, 1, &["1 skipped"]);
     app.import(file, &format!("{INTO} --overwrite"), 0, &["1 replaced"]);
     assert_eq!(app.run("kv get --raw annulus/kv/old/a", 0, &[]), "one");
 }
