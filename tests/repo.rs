@@ -69,7 +69,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ),
             ("env", &["clock"]),
             ("histogram", &[]),
-            ("internal", &["actors", "config", "env", "http", "readers", "stores", "transport"]),
+            ("internal", &["actors", "config", "env", "http", "node", "readers", "stores", "transport"]),
             ("manual", &[]),
             ("task", &[]),
             ("text_file", &[]),

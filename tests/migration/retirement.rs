@@ -171,7 +171,7 @@ mod slow {
             cluster.run(redis.delete(&key)).unwrap();
         }
 
-        // Like release 0.1.1, a node that passes a backend directly reports no store.
+        // A node that passes a backend directly reports no store.
         let table = singleton(&cluster, 1, postgres.into());
         assert_uses(&cluster, &["unknown: leases of job (collectors/ring): participants that report no lease store"]);
         cluster.run(table.stop()).unwrap();

@@ -480,8 +480,8 @@ problem_codes! {
         explanation: "Gossip members use different settings for a ring, so they can choose different owners for a \
             key. Nodes compare `replication_factor`, `zone_awareness_enabled`, `excluded_zones` and `placement`, and \
             a partition ring's `instance_ring` and `multi_partition_ownership`. An observer's settings raise the \
-            problem only on that observer. Nodes without gossip, earlier releases and other programs are not \
-            compared; `annulus status` names them in the notice `placement_unchecked`.",
+            problem only on that observer. Nodes without gossip and other programs are not compared; \
+            `annulus status` names them in the notice `placement_unchecked`.",
         remedy: "Finish the rollout, or give all nodes the same settings, including the nodes that only read the ring.",
     }
     PrimaryRefusesWrites = "primary_refuses_writes" {
