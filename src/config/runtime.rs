@@ -9,7 +9,7 @@
 //! owner calls [`RuntimeLoader::poll`] every `runtime_config.period`.
 //!
 //! ```no_run
-//! use annulus::config::{Poll, RuntimeLoader};
+//! use annulus::internal::runtime::{Poll, RuntimeLoader};
 //!
 //! let mut loader = RuntimeLoader::new(vec!["runtime.yaml".into()]);
 //! match loader.poll() {

@@ -5,17 +5,19 @@
 //! outage.
 //!
 //! ```
-//! use annulus::kv::{Codecs, Kv, LwwMap};
+//! use annulus::config::StoreKind;
 //! use annulus::stores::memory::Memory;
-//! use std::sync::Arc;
+//! use annulus::{Config, Node};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), annulus::kv::StoreError> {
-//! let codecs = Arc::new(Codecs::default());
-//! codecs.register("limits/", Arc::new(LwwMap::<u32>::codec()));
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let memory = Memory::new();
-//! let limits: Kv<LwwMap<u32>> = Kv::new(memory.store(codecs), "limits/");
-//! assert_eq!(limits.get("tenant-1").await?, None);
+//! let config = Config::builder("node-1").store(StoreKind::InMemory).build()?;
+//! let node = Node::builder(config).memory_store(memory.clone()).start().await?;
+//!
+//! memory.set_available(false);
+//! assert!(node.store().list("limits/").await.is_err());
+//! # node.stop().await;
 //! # Ok(()) }
 //! ```
 

@@ -287,7 +287,6 @@ pub enum UpdateError<E> {
 
 /// A value and the names of its changed entries; see [`Kv::watch_changes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Changed<T> {
     /// The current value, or `None` if the key does not exist.
     pub value: Option<T>,

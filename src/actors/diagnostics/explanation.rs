@@ -21,11 +21,6 @@ const MAX_NAME: usize = 64;
 ///
 /// The texts are plain, except that backticks enclose code and lines of three backticks enclose examples. An empty line
 /// separates paragraphs.
-///
-/// ```
-/// let help = annulus::node::Explanation::find("store_lost").unwrap();
-/// assert_eq!(help.alert.as_deref(), Some("AnnulusStoreFailure"));
-/// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Explanation {

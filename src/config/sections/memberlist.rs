@@ -275,8 +275,7 @@ section! {
         /// and push/pull compares states. Other peers, such as Mimir, get the full encoding.
         pub compact_gossip: bool = true,
         /// Send Annulus-only values (JSON, counters, application types) to all members, not only to those that announce
-        /// support. With compact_gossip off, the node then announces no support itself, which keeps its metadata
-        /// unchanged for programs that parse it. Set it on all nodes in that case.
+        /// support. Without compact_gossip, the node then announces none, so set it on all nodes.
         pub own_types_to_all: bool,
         /// Zone-aware routing, which reduces cross-zone traffic.
         pub zone_aware_routing: ZoneAwareRoutingConfig,
