@@ -86,15 +86,16 @@ mod slow {
         let cluster = before_the_flip(guided::fleet_with(2, 1, |config| config.migration.steady_for = 120 * SECOND));
         let refused = cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Sealed))).unwrap_err();
         assert!(refused.to_string().contains("still reads the old store"), "{refused}");
-        assert_eq!(cluster.node(0).guide_status().unwrap().countdown, None);
+        let countdown = |number| cluster.run(cluster.node(number).guide_status()).unwrap().countdown;
+        assert_eq!(countdown(0), None);
         order(&cluster, flip_despite(&[]));
         let [earlier, later] = [(); 2].map(|()| {
             cluster.advance(10 * SECOND);
-            cluster.run(async { cluster.node(0).guide_status().unwrap().countdown }).unwrap()
+            countdown(0).unwrap()
         });
         assert_eq!(earlier.timeout_ms - later.timeout_ms, 10_000);
         assert_eq!(earlier.steady_ms.unwrap() - later.steady_ms.unwrap(), 10_000);
-        assert_eq!(cluster.node(1).guide_status().unwrap().countdown, None);
+        assert_eq!(countdown(1), None);
         cluster.advance(Duration::from_millis(later.steady_ms.unwrap()) + 10 * SECOND);
         assert!(cluster.nodes().all(|node| node.stage() == Some(Stage::Flipped)));
     }
