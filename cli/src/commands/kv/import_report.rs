@@ -56,8 +56,8 @@ impl Report {
         let tense = if self.dry_run { "would be" } else { "is" };
         ensure!(
             self.skipped.is_empty(),
-            "the import {tense} incomplete, because it skips {}. Pass --overwrite to replace the keys that differ \
-             from the backup, or --skip-differing to keep them",
+            "the import {tense} incomplete, because it skips {}. Pass --merge to join the keys that differ with \
+             the backup, --overwrite to replace them, or --skip-differing to keep them",
             count(self.skipped.len(), "key")
         );
         Ok(())
