@@ -2,6 +2,8 @@
 //!
 //! Change them only by applying an upgrade step of the changelog.
 
+#![cfg(test)]
+
 mod backend_postgres;
 mod backend_redis;
 mod consul_tls;
