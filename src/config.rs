@@ -95,8 +95,8 @@ pub use sections::memberlist::{
 };
 pub use sections::partition_rings::PartitionRingConfig;
 pub use sections::rings::{RingConfig, TokenStrategy};
+pub(crate) use units::format_duration;
 pub use units::{ByteSize, Secret};
-pub(crate) use units::{format_duration, parse_duration};
 
 /// Key prefix under which every node stores maps of JSON values. Operators and scripts can use these keys over HTTP
 /// without writing a codec.

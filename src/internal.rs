@@ -1,5 +1,6 @@
 //! The items that the `annulus` command, the tests and the benchmarks need. They can change in any release.
 
+pub use crate::actors::diagnostics::explanation::{Explanation, Explanations, UnknownCode};
 #[cfg(feature = "durable")]
 pub use crate::actors::disk::opening::read_disk;
 pub use crate::actors::migration::mirror::progress::MigrationProgress;

@@ -10,7 +10,7 @@ use annulus_core::clock::Now;
 use annulus_core::kv::confirmation::Confirmer;
 use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Listing, Reads, SharedStore, Store, StoreError,
-    StoreKind, StoreName, Value, ValueSize, Watch, Writer, cas_here,
+    StoreName, Value, ValueSize, Watch, Writer, cas_here,
 };
 use futures_util::StreamExt as _;
 use tokio::runtime::Handle;
@@ -62,7 +62,7 @@ impl Node {
     #[cfg(feature = "http")]
     pub(crate) fn cas_nonblocking(&self, key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
         let writer = self.system.gossip.as_ref().and_then(|gossip| gossip.writer.as_ref());
-        let is_gossip_only = self.system.config.kv.store_name() == StoreKind::Memberlist;
+        let is_gossip_only = self.system.config.kv.store_name() == StoreName::MEMBERLIST;
         let is_direct = is_gossip_only && writer.is_some_and(|writer| writer.is_free(key));
         if is_direct { self.system.store.cas(key, f) } else { self.store.cas(key, f) }
     }

@@ -6,7 +6,7 @@ use annulus_core::kv::StoreName;
 use annulus_core::names::UnknownName;
 use annulus_core::ring::{Operation, key_hash, parse_hash};
 
-use crate::config::parse_duration;
+use crate::config::units::parse_duration;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::{Response, json};

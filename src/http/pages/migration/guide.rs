@@ -6,7 +6,7 @@ use annulus_core::guide::{Countdown, Epoch, Stage, Step, StepCheck, summarize};
 use maud::{Markup, html};
 
 use super::blockers::Blockers;
-use crate::config::parse_duration;
+use crate::config::units::parse_duration;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::handlers::migration;
