@@ -98,8 +98,7 @@ use hyper::body::Body;
 use tower_layer::Layer;
 use tower_service::Service;
 
-pub use self::forward::ForwardedBody;
-use self::forward::{Forwarder, conclude, erase, hops};
+use self::forward::{ForwardedBody, Forwarder, conclude, erase, hops};
 use self::refusal::{Refusal, is_grpc};
 pub use self::shards::{ShardLayer, ShardRouted};
 #[cfg(feature = "routing-tls")]

@@ -30,7 +30,7 @@ use crate::connector::BoxError;
 use crate::node::RingHandle;
 
 /// The body of a response from another instance, or of an error response from the routing layer.
-pub type ForwardedBody = UnsyncBoxBody<Bytes, BoxError>;
+pub(super) type ForwardedBody = UnsyncBoxBody<Bytes, BoxError>;
 
 /// The result of forwarding: the other instance's response and the outcome for metrics, or the reason for failure.
 pub(super) type Forwarded = Result<(Response<ForwardedBody>, RouteOutcome), Refusal>;

@@ -35,7 +35,7 @@ pub type BackendFuture<'a, T> = BoxFuture<'a, Result<T, BackendError>>;
 pub type Batch = Vec<Result<Option<Versioned>, BackendError>>;
 
 /// A shared handle to a backend.
-pub type SharedBackend = Arc<dyn Backend>;
+pub(crate) type SharedBackend = Arc<dyn Backend>;
 
 /// A stream of the names of keys that were written or deleted. See [`Backend::watch`].
 pub type Notifications = BoxStream<'static, String>;
