@@ -58,6 +58,7 @@ impl fmt::Display for Protocol {
 impl BindError {
     /// Creates an error from the I/O error of binding `protocol` at this address and port.
     #[must_use]
+    #[doc(hidden)]
     pub fn from_io(addr: IpAddr, port: u16, protocol: Protocol, source: io::Error) -> Self {
         let (kind, hint) = match source.kind() {
             io::ErrorKind::AddrInUse => (

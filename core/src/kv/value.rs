@@ -24,17 +24,14 @@ use crate::clock::Now;
 /// panic in a binary built with `panic = "abort"`.
 pub trait Mergeable: Clone + fmt::Debug + Send + Sync + 'static {
     /// Joins `other` into `self`. Returns the change as a value to propagate, or `None` if nothing changed.
-    #[doc(hidden)]
     fn join(&mut self, other: &Self, now: Now) -> Option<Self>;
 
     /// Returns the value to join into `base` to obtain `self`, or `None` if the two are equal. A `base` of `None`
     /// counts as empty. Entries of `base` that `self` lacks become tombstones with the timestamp `now`.
-    #[doc(hidden)]
     fn delta(&self, base: Option<&Self>, now: Now) -> Option<Self>;
 
     /// Returns the names of the value's entries. The broadcast queue uses them to drop an older broadcast when a newer
     /// one contains all the same entries.
-    #[doc(hidden)]
     fn content(&self) -> Vec<String>;
 
     /// Returns the names of the entries written or removed since this value was cloned from `earlier`, for
@@ -55,7 +52,6 @@ pub trait Mergeable: Clone + fmt::Debug + Send + Sync + 'static {
     /// Returns the tombstones that [`Mergeable::remove_tombstones`] would remove, joined with `earlier`, the result of
     /// the previous call. The store keeps the result so that it can refuse removed entries that reappear. The result's
     /// size must be bounded. The default is `None`, for types that do not need this.
-    #[doc(hidden)]
     fn forgotten(&self, earlier: Option<&Self>, before_unix_secs: Option<i64>) -> Option<Self> {
         let _ = (earlier, before_unix_secs);
         None
@@ -217,6 +213,7 @@ impl Value {
     ///
     /// # Errors
     /// Returns [`ValueError`] if the values have different types or the type's code panicked. Neither is changed.
+    #[doc(hidden)]
     pub fn join(&self, other: &Self, now: Now) -> Result<Joined, ValueError> {
         Ok(match self.erased().join(other.erased(), now)? {
             Some((value, change)) => Joined { value, change: Some(change) },
@@ -228,6 +225,7 @@ impl Value {
     ///
     /// # Errors
     /// Returns [`ValueError`] if `base` has a different type or the type's code panicked.
+    #[doc(hidden)]
     pub fn delta(&self, base: Option<&Self>, now: Now) -> Result<Option<Self>, ValueError> {
         self.erased().delta(base.map(Self::erased), now)
     }
