@@ -31,6 +31,7 @@
 // | `text.rs` | file parsing, with resource limits |
 // | `load/layer.rs` | one source of values, checked against the table of keys |
 // | `load.rs`, `validate.rs` | merging layers into a `Config`, and checking combinations |
+// | `choices.rs` | settings that count as a decision if they are written with their default |
 // | `load/erased.rs` | protective settings that an empty value has erased |
 // | `masking.rs` | hiding of secrets inside addresses and mistyped input |
 // | `validate/duplicates.rs` | checks for keys, files and ports that are used twice |
@@ -58,6 +59,7 @@ pub use annulus_core::swim::NodeRole;
 pub use annulus_core::wire::Compression;
 
 mod builder;
+mod choices;
 pub(crate) mod consul_environment;
 pub(crate) mod consul_key;
 pub(crate) mod dskit;
@@ -131,6 +133,8 @@ section! {
     not_settings {
         /// Warnings about the sources that were loaded.
         source_warnings: load::SourceWarnings,
+        /// The settings that the user has decided, even if they have their default.
+        choices: choices::Choices,
     }
 }
 

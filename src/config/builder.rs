@@ -62,7 +62,10 @@ impl ConfigBuilder {
     /// Sets the label that keeps this cluster from merging with others.
     pub fn cluster_label(self, label: impl Into<String>) -> Self {
         let label = label.into();
-        self.with(|c| c.memberlist.cluster_label = label)
+        self.with(|c| {
+            c.memberlist.cluster_label = label;
+            c.choices.insert("memberlist.cluster_label");
+        })
     }
 
     /// Sets the preset for gossip and failure detection.

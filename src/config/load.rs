@@ -17,6 +17,7 @@ use serde::{Deserialize as _, Deserializer, Serialize};
 use self::erased::Protections;
 use self::expand_env::Variables;
 use self::layer::{ConfigLayer, CustomStores};
+use super::choices::Choices;
 use super::error::{ConfigError, ConfigProblem, FileError, Origin};
 use super::text;
 use super::validate::{self, duplicates};
@@ -302,6 +303,7 @@ impl Sources {
             let origin = origin.and_then(|index| self.origins.get(index)).unwrap_or(&Origin::Default);
             origins.insert(key, origin.clone());
         }
+        config.choices = Choices::of(&origins);
         Ok(Loaded { config, origins })
     }
 }

@@ -21,7 +21,7 @@ use super::{
 /// The reference shows each field's doc comment verbatim, so write it for operators, without backticks or links, in
 /// under 200 bytes. Rustdoc appends the default. A field without an explicit default uses its type's default.
 /// `#[at_least(1)]` sets a minimum for an integer. `#[debug(function)]` makes `Debug` show the function's result instead
-/// of the value. `not_settings` adds a private field that has no key.
+/// of the value. `not_settings` adds private fields that have no key.
 macro_rules! section {
     (
         $(#[$meta:meta])*
@@ -34,7 +34,7 @@ macro_rules! section {
                 pub $field:ident: $type:ident $(<$inner:ident>)? $(= $default:expr)?,
             )+
         }
-        $(not_settings { $(#[$extra_meta:meta])* $extra:ident: $extra_type:ty, })?
+        $(not_settings { $($(#[$extra_meta:meta])* $extra:ident: $extra_type:ty,)+ })?
     ) => {
         #[derive(Clone, PartialEq, ::serde::Serialize, ::serde::Deserialize)]
         $(#[$meta])*
@@ -47,11 +47,11 @@ macro_rules! section {
                 $(#[serde($($serde)+)])?
                 pub $field: $type $(<$inner>)?,
             )+
-            $(
+            $($(
                 $(#[$extra_meta])*
                 #[serde(skip)]
                 pub(crate) $extra: $extra_type,
-            )?
+            )+)?
         }
 
         impl $name {
@@ -67,14 +67,17 @@ macro_rules! section {
             fn fmt(&self, f: &mut ::std::fmt::Formatter<'_>) -> ::std::fmt::Result {
                 f.debug_struct(stringify!($name))
                     $(.field(stringify!($field), &$($debug)?(&self.$field)))+
-                    $(.field(stringify!($extra), &self.$extra))?
+                    $($(.field(stringify!($extra), &self.$extra))+)?
                     .finish()
             }
         }
 
         impl Default for $name {
             fn default() -> Self {
-                Self { $($field: $crate::config::schema::section!(@default $($default)?),)+ $($extra: Default::default(),)? }
+                Self {
+                    $($field: $crate::config::schema::section!(@default $($default)?),)+
+                    $($($extra: Default::default(),)+)?
+                }
             }
         }
 

@@ -1,0 +1,41 @@
+//! Settings whose default value has another meaning when the user writes it.
+//!
+//! For example, a node refuses to gossip on a network without a label, unless the label is written as `""`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Origin;
+
+/// The settings that are recorded. `[]` stands for any index of a list.
+const RECORDED: [&str; 6] = [
+    "kv.multi.keep_tombstones",
+    "kv.root",
+    "memberlist.cluster_label",
+    "memberlist.durable",
+    "partition_rings[].key",
+    "rings[].key",
+];
+
+/// The recorded settings that a source or the builder has set, by their dotted keys, such as `rings[0].key`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Choices(BTreeSet<String>);
+
+impl Choices {
+    /// Collects the recorded settings that do not come from a default.
+    pub(super) fn of(origins: &BTreeMap<String, Origin>) -> Self {
+        let is_recorded = |key: &str| RECORDED.contains(&key.replace(|c: char| c.is_ascii_digit(), "").as_str());
+        let chosen = origins.iter().filter(|(key, origin)| **origin != Origin::Default && is_recorded(key));
+        Self(chosen.map(|(key, _)| key.clone()).collect())
+    }
+
+    /// Records that the program has set `key`.
+    pub(super) fn insert(&mut self, key: &str) {
+        self.0.insert(key.to_owned());
+    }
+
+    /// Returns `true` if the user has set `key`, even to its default.
+    #[allow(dead_code)]
+    pub(crate) fn contains(&self, key: &str) -> bool {
+        self.0.contains(key)
+    }
+}
