@@ -30,7 +30,8 @@
 //! # Where Annulus differs from memberlist
 //!
 //! The wire format is the same. Annulus nodes announce updates to each other in user messages, and send them on request.
-//! Otherwise only local behavior differs.
+//! Their traffic also carries the [tag](crate::wire::layers::tag) of the recipient's process. Otherwise only local
+//! behavior differs.
 //!
 //! * Incarnation numbers saturate instead of wrapping.
 //! * A dead message with a higher incarnation raises the stored one, so an old announcement cannot revive the member.
@@ -151,6 +152,7 @@ use self::lifecycle::join::Joins;
 use self::lifecycle::leave::Leave;
 use self::lifecycle::leave_check::LeaveCheck;
 use self::lifecycle::rejoin::Rejoin;
+use self::lifecycle::restart::Restart;
 use self::probing::Probing;
 use self::probing::reachability::ReachabilityCheck;
 use self::probing::responder::Responder;
@@ -187,6 +189,7 @@ pub struct Swim {
     label_checks: LabelChecks,
     twin: Twin,
     fast_rejoin: FastRejoin,
+    restart: Restart,
 }
 
 impl Swim {
@@ -208,6 +211,12 @@ impl Swim {
     /// Sets whether each packet needs a connection of its own. If so, only updates that exceed a packet are announced.
     pub const fn set_packets_use_connections(&mut self, packets_use_connections: bool) {
         self.shared.packets_use_connections = packets_use_connections;
+    }
+
+    /// Sets whether this node has tried all its seeds, if it has any, and reached none. Until it has a peer, such a node
+    /// responds to pings that name it even if they carry another process's tag, so that its former peers find it.
+    pub const fn set_has_no_seed(&mut self, has_no_seed: bool) {
+        self.restart.has_no_seed = has_no_seed;
     }
 
     /// Returns whether peers still reserve this node's name for another address, and so send it no gossip.
@@ -292,6 +301,7 @@ impl Swim {
             label_checks: LabelChecks::default(),
             twin: Twin::default(),
             fast_rejoin: FastRejoin::default(),
+            restart: Restart::default(),
         }
     }
 

@@ -18,7 +18,7 @@
 //! * [`message`]: the messages, as plain data.
 //! * [`packet`]: packets and their layers.
 //! * [`stream`]: incremental decoding of streams, and their encoding.
-//! * [`layers`]: label, encryption, checksum, compression and compound messages.
+//! * [`layers`]: process tag, label, encryption, checksum, compression and compound messages.
 //! * [`keyring`]: encryption keys.
 //! * [`grafana`]: the framing of dskit's TCP transport.
 //! * [`inspect`], `decode_trace`: human-readable descriptions of packets and streams.
@@ -52,6 +52,7 @@ pub use layers::compress::Compression;
 pub use layers::crc::CRC_HEADER;
 pub use layers::crypt::EncryptionVersion;
 pub use layers::label::{Label, MAX_LABEL};
+pub use layers::tag::{ProcessTag, TAG_HEADER, tagged};
 pub(crate) use message::node_checksum;
 pub use message::{
     Ack, Alive, Dead, IndirectPing, MemberState, Message, Nack, NodeName, Ping, PushNode, PushPull, Source,

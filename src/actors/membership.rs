@@ -128,6 +128,7 @@ impl Membership {
     }
 
     fn input(&mut self, input: Input, ctx: &mut Context<Self>) {
+        self.swim.set_has_no_seed(self.shared.has_no_seed.load(Ordering::Relaxed));
         self.swim.handle(self.shared.env.now(), input);
         self.pump(ctx);
     }
@@ -368,6 +369,7 @@ drillable!(Membership);
 impl StreamHandler<Vec<InboundPacket>> for Membership {
     fn handle(&mut self, packets: Vec<InboundPacket>, ctx: &mut Self::Context) {
         let now = self.shared.env.now();
+        self.swim.set_has_no_seed(self.shared.has_no_seed.load(Ordering::Relaxed));
         for InboundPacket { from, bytes } in packets {
             self.swim.handle(now, Input::Packet { from, bytes });
         }

@@ -95,6 +95,8 @@ pub(crate) struct StreamRequest {
     pub(crate) from: SocketAddr,
     pub(crate) label: Label,
     pub(crate) message: StreamMessage,
+    /// Whether the message is a ping with another process's tag.
+    pub(crate) is_for_another: bool,
 }
 message!(StreamRequest => Option<Bytes>);
 

@@ -25,13 +25,13 @@ use annulus_core::kv::gossip::transfer::is_transfer;
 use annulus_core::swim::{ContactError, ContactErrorKind};
 use annulus_core::wire::grafana::Connection;
 use annulus_core::wire::stream::MAX_STREAM;
-use annulus_core::wire::{StreamMessage, StreamSide, WireError, encode_reply};
+use annulus_core::wire::{ProcessTag, StreamMessage, StreamSide, WireError, encode_reply};
 use bytes::Bytes;
 use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::one_way::{OneWayQueues, RECEIPT};
-use self::streams::StreamCounts;
+use self::streams::{Received, StreamCounts};
 use super::membership::keys::WireOptions;
 use super::membership::rejected_peers::RejectedPeers;
 use super::protocol::{OpenStream, StreamRequest, TransferRequest, drillable};
@@ -57,6 +57,8 @@ pub(crate) struct TransportShared {
     /// The configured transport, used to detect peers with the other transport. `None` with TLS, because the handshake
     /// fails before such a mismatch can be detected.
     pub(crate) plaintext: Option<TransportKind>,
+    /// This process's tag. Streams with another one are dropped.
+    pub(crate) tag: Option<ProcessTag>,
     pub(crate) queue: Arc<PacketQueue>,
     pub(crate) wire: Arc<WireOptions>,
     /// Timeout for an exchange on an accepted stream.
@@ -150,11 +152,15 @@ async fn request(shared: &TransportShared, exchange: &OpenStream) -> Result<Opti
         let options = shared.wire.options();
         streams::read(&mut stream, &options, StreamSide::Dialed, &limits, &mut permit)
             .await
-            .map(|(_, message)| Some(message))
+            .map(|received| Some(received.message))
             .map_err(|unread| unread.error)
     };
     let result = tokio::time::timeout_at(deadline, io).await.map_err(|_| timed_out(exchange))?;
     let result = result.map_err(|error: streams::StreamError| error.contact());
+    // A process closes a stream with another tag, which says nothing about its transport.
+    if ProcessTag::in_header(&exchange.bytes).is_some() {
+        return result;
+    }
     mismatch::check(shared, exchange.to, &result, deadline).await.map_or(result, Err)
 }
 
@@ -230,7 +236,7 @@ async fn serve(
     let mut permit = shared.budget.permit();
     let options = shared.wire.options();
     let read = streams::read(&mut stream, &options, StreamSide::Accepted, &limits, &mut permit).await;
-    let (label, message) = match read {
+    let Received { tag, label, message } = match read {
         Ok(request) => request,
         Err(unread) => {
             // A peer with `transport: tcp` starts each connection with a byte that never starts a request of
@@ -253,11 +259,20 @@ async fn serve(
             return Err(unread.error);
         }
     };
+    let is_for_another = tag.is_some() && tag != shared.tag;
+    if is_for_another {
+        // The membership core makes one exception, for a ping.
+        let StreamMessage::Ping(_) = message else { return Err(streams::StreamError::ForAnotherProcess) };
+        let ack =
+            shared.requests.send(StreamRequest { from, label, message, is_for_another }).await.unwrap_or_default();
+        return streams::write(&mut stream, &ack.ok_or(streams::StreamError::ForAnotherProcess)?).await;
+    }
     let is_user_message = matches!(message, StreamMessage::User(_));
     let answer = match message {
         StreamMessage::User(request) if is_transfer(&request) => transfer::respond(shared, &label, request).await,
         message => {
-            let response = shared.requests.send(StreamRequest { from, label, message }).await.unwrap_or_default();
+            let request = StreamRequest { from, label, message, is_for_another };
+            let response = shared.requests.send(request).await.unwrap_or_default();
             if is_user_message && response.is_none() && shared.uses_receipts() {
                 // A memberlist peer has closed the connection already.
                 let _ = streams::write(&mut stream, &Bytes::from_static(RECEIPT)).await;

@@ -10,7 +10,7 @@ use super::lifecycle::leave_check::{LeaveTerms, UnconfirmedLeave};
 use super::members::member::Member;
 use super::push_pull::contact::{Contact, ContactError};
 use crate::wire::compact::Outbound;
-use crate::wire::message::{Alive, NodeName, StreamMessage, UserBroadcast};
+use crate::wire::message::{Alive, NodeName, Ping, StreamMessage, UserBroadcast};
 use crate::wire::{Keyring, Label, WireError};
 
 /// The identity of this node.
@@ -56,6 +56,9 @@ pub enum Input {
         bytes: Bytes,
     },
     /// A peer opened a stream and sent a message. The core responds with exactly one [`Output::RespondStream`].
+    ///
+    /// The caller must first check the stream's [tag](crate::wire::StreamDecoder::tag). If it is another process's, a
+    /// ping becomes [`Input::PingForAnother`], and any other message is dropped.
     StreamRequest {
         /// The ID of the exchange. The caller chooses it, with the top bit set.
         exchange: ExchangeId,
@@ -66,6 +69,15 @@ pub enum Input {
         label: Label,
         /// The request.
         message: StreamMessage,
+    },
+    /// Like [`Input::StreamRequest`], for a ping with the tag of another process.
+    PingForAnother {
+        /// The ID of the exchange.
+        exchange: ExchangeId,
+        /// The peer's label.
+        label: Label,
+        /// The request.
+        ping: Ping,
     },
     /// The result of an [`Output::OpenStream`]. Optional if no reply was expected.
     StreamReply {

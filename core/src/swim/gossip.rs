@@ -163,7 +163,7 @@ struct Encoded {
 /// Sends messages to a target. The targets of a round nearly always get the same messages, so this reuses the `last`
 /// compressed and encrypted packets.
 fn send_parts(target: &Member, parts: &[Bytes], last: &mut Option<Encoded>, shared: &mut Shared) {
-    let Some(to) = target.socket_addr().filter(|_| !parts.is_empty()) else { return };
+    let Some(to) = target.destination().filter(|_| !parts.is_empty()) else { return };
     let crc = target.supports_checksums();
     last.take_if(|last| last.parts != parts || last.crc != crc);
     let encoded =
@@ -206,7 +206,7 @@ fn stream_oversized(now: Instant, scope: RoundScope, targets: &[Arc<Member>], sh
     };
     for Oversized { transmission, to } in shared.broadcasts.fetch_oversized(&round) {
         for target in targets {
-            let Some(to) = target.socket_addr().filter(|addr| to.contains(addr)) else { continue };
+            let Some(to) = target.destination().filter(|target| to.contains(&target.addr)) else { continue };
             if transmission.update.is_some() && target.accepts_announcements() {
                 let announcement = shared.parts_for(target, std::slice::from_ref(&transmission));
                 shared.send_parts(to, &announcement, target.supports_checksums());
@@ -242,7 +242,7 @@ fn round(now: Instant, scope: RoundScope, nodes: usize, shared: &mut Shared) {
     let overflow: Vec<Bytes> = beats.chunks(1).skip(1).flat_map(|message| shared.packets(message, true)).collect();
     let mut last = None;
     for target in targets {
-        let Some(to) = target.socket_addr() else { continue };
+        let Some(to) = target.destination() else { continue };
         let own_types = target.reads_own_types();
         let full_beats = scope != RoundScope::Updates && !target.reads_compact();
         let mut parts = Vec::new();

@@ -7,3 +7,4 @@ pub(super) mod join;
 pub(super) mod leave;
 pub(super) mod leave_check;
 pub(super) mod rejoin;
+pub(super) mod restart;

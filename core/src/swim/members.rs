@@ -1,5 +1,6 @@
 //! The member table, its entries and their metadata.
 
+pub(super) mod destination;
 pub(super) mod durable;
 mod former;
 pub(super) mod local_node;

@@ -20,6 +20,7 @@ use std::time::Instant;
 
 use self::fallbacks::{Detour, Detours, ProbeWay};
 use super::api::ExchangeId;
+use super::members::destination::Destination;
 use super::members::member::Member;
 use super::shared::Shared;
 use super::timers::{Timer, TimerId};
@@ -59,6 +60,11 @@ impl Probing {
     /// Returns the live members that responded to their last probe only through a fallback path.
     pub(super) fn detours(&self) -> &Arc<BTreeMap<NodeName, Detour>> {
         self.detours.all()
+    }
+
+    /// Returns the target of the current probe, if its pings have this sequence number.
+    pub(super) fn target_of(&self, seq_no: u32) -> Option<&NodeName> {
+        self.current.as_ref().filter(|probe| probe.seq_no == seq_no).map(|probe| &probe.target)
     }
 
     /// Forgets a member that has died or left.
@@ -103,7 +109,7 @@ impl Probing {
     }
 
     fn probe(&mut self, now: Instant, target: &Member, shared: &mut Shared) {
-        let Some(to) = target.socket_addr() else { return };
+        let Some(to) = target.destination() else { return };
         let score = shared.awareness.score();
         shared.effects.stats.probes_started += 1;
         shared.effects.stats.probes_degraded += u64::from(score > 0);
@@ -224,7 +230,7 @@ impl Probe {
                 nack,
                 source: shared.source(),
             });
-            shared.send_with_piggyback(to, &helper, &request);
+            shared.send_with_piggyback(&helper, &request);
         }
     }
 
@@ -239,7 +245,7 @@ impl Probe {
 
 /// Pings a member. A ping to a suspect includes the suspicion, so that it can refute immediately (Lifeguard, "Buddy
 /// System").
-fn send_ping(to: SocketAddr, target: &Member, seq_no: u32, shared: &mut Shared) {
+fn send_ping(to: Destination, target: &Member, seq_no: u32, shared: &mut Shared) {
     let ping = Message::Ping(Ping { seq_no, node: target.name.clone(), source: shared.source() });
     if target.state == MemberState::Suspect {
         let node = target.name.clone();
@@ -247,7 +253,7 @@ fn send_ping(to: SocketAddr, target: &Member, seq_no: u32, shared: &mut Shared) 
         let suspect = Message::Suspect(Suspect { incarnation: target.incarnation, node, from });
         shared.send_parts(to, &[encode_message(&ping), encode_message(&suspect)], target.supports_checksums());
     } else {
-        shared.send_with_piggyback(to, target, &ping);
+        shared.send_with_piggyback(target, &ping);
     }
 }
 

@@ -17,13 +17,16 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::api::{ExchangeId, Output};
+use super::lifecycle::rejoin::FailedMember;
+use super::lifecycle::restart::successor_tag;
+use super::members::destination::Destination;
 use super::members::trailer::Trailer;
 use super::shared::Shared;
 use super::timers::Timer;
 use super::zones::Traffic;
-use crate::wire::message::{MemberState, PushNode, PushPull, StreamMessage};
+use crate::wire::message::{Ack, MemberState, Ping, PushNode, PushPull, StreamMessage};
 use crate::wire::stream::{MAX_ENCRYPTED, MAX_STREAM, MAX_USER_STATE};
-use crate::wire::{Label, PacketOptions, encode_reply, encode_request};
+use crate::wire::{Label, PacketOptions, encode_reply, encode_request, tagged};
 
 /// Maximum number of inbound push/pulls waiting for the local state. Further ones are closed immediately, and joining
 /// Annulus nodes are asked to retry.
@@ -101,19 +104,30 @@ impl Support {
             _ => Self::Common,
         }
     }
+
+    /// Returns what the live member at `addr` supports. A seed's capabilities are unknown until it has responded.
+    fn at(addr: SocketAddr, shared: &Shared) -> Self {
+        let known = shared.members.iter().find(|member| member.is_live() && member.socket_addr() == Some(addr));
+        known.map_or(Self::Common, |member| Self::of(&member.announced))
+    }
 }
 
 /// A push/pull in progress.
 #[derive(Debug)]
 enum OpenExchange {
-    Outbound { dialed: DialedPushPull, sent: bool },
+    /// The ping that precedes the exchange with a failed member.
+    Pinging(DialedPushPull),
+    Outbound {
+        dialed: DialedPushPull,
+        sent: bool,
+    },
     Inbound(AcceptedPushPull),
 }
 
 /// The peer and purpose of a push/pull that this node started.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DialedPushPull {
-    pub(super) to: SocketAddr,
+    pub(super) to: Destination,
     pub(super) purpose: Purpose,
 }
 
@@ -160,7 +174,7 @@ impl PushPulls {
         let is_compact = Trailer::of(&shared.local.meta).is_some_and(|own| own.compact);
         let use_compact = purpose == Purpose::Periodic && is_compact;
         for member in targets {
-            let Some(to) = member.socket_addr() else { continue };
+            let Some(to) = member.destination() else { continue };
             let exchange = self.open(now, to, purpose, shared);
             if use_compact && member.reads_compact() {
                 self.user_state(exchange, COMPACT_PLACEHOLDER, shared);
@@ -170,28 +184,55 @@ impl PushPulls {
         }
     }
 
-    /// Starts a push/pull with an address, which need not belong to a known member.
-    pub(super) fn begin(&mut self, now: Instant, to: SocketAddr, purpose: Purpose, shared: &mut Shared) {
+    /// Starts a push/pull with a peer, which need not be a known member.
+    pub(super) fn begin(&mut self, now: Instant, to: Destination, purpose: Purpose, shared: &mut Shared) {
         let exchange = self.open(now, to, purpose, shared);
-        // A seed's capabilities are unknown until it has responded.
-        let known = shared.members.iter().find(|member| member.is_live() && member.socket_addr() == Some(to));
-        let support = known.map_or(Support::Common, |member| Support::of(&member.announced));
-        request_user_state(exchange, purpose.is_join(), support, shared);
+        request_user_state(exchange, purpose.is_join(), Support::at(to.addr, shared), shared);
     }
 
-    /// Starts a push/pull with a seed whose ack said that it does not know this node. Only Annulus sends such acks, so
+    /// Starts a push/pull with a failed member by pinging it. A process with another name or tag closes that stream.
+    pub(super) fn begin_with_failed(
+        &mut self,
+        now: Instant,
+        failed: FailedMember,
+        purpose: Purpose,
+        shared: &mut Shared,
+    ) {
+        let FailedMember { name, to } = failed;
+        let ping = Ping { seq_no: shared.effects.next_seq_no(), node: name, source: shared.source() };
+        let exchange = shared.stream_request(to, &StreamMessage::Ping(ping), shared.config.stream_timeout);
+        shared.effects.stats.push_pulls_started += 1;
+        self.open.insert(exchange, OpenExchange::Pinging(DialedPushPull { to, purpose }));
+        schedule_timeout(now, exchange, shared);
+    }
+
+    /// Continues the push/pull with a failed member that has responded. Returns `false` if `ping` was no such stream.
+    pub(super) fn ping_answered(&mut self, now: Instant, ping: ExchangeId, ack: &Ack, shared: &mut Shared) -> bool {
+        let Some(&OpenExchange::Pinging(DialedPushPull { to, purpose })) = self.open.get(&ping) else { return false };
+        self.close(ping);
+        let to = Destination { tag: successor_tag(ack).or(to.tag), ..to };
+        let exchange = self.insert(now, DialedPushPull { to, purpose }, shared);
+        request_user_state(exchange, purpose.is_join(), Support::at(to.addr, shared), shared);
+        true
+    }
+
+    /// Starts a push/pull with a peer whose ack said that it does not know this node. Only Annulus sends such acks, so
     /// the state includes Annulus-only values, such as shard claims.
-    pub(super) fn begin_with_restarted(&mut self, now: Instant, to: SocketAddr, shared: &mut Shared) {
+    pub(super) fn begin_with_restarted(&mut self, now: Instant, to: Destination, shared: &mut Shared) {
         let exchange = self.open(now, to, Purpose::Rejoin, shared);
-        let known = shared.members.iter().find(|member| member.socket_addr() == Some(to));
+        let known = shared.members.iter().find(|member| member.socket_addr() == Some(to.addr));
         let support = known.map_or(Support::Common, |member| Support::of(&member.announced));
         request_user_state(exchange, true, support.max(Support::OwnTypes), shared);
     }
 
-    fn open(&mut self, now: Instant, to: SocketAddr, purpose: Purpose, shared: &mut Shared) -> ExchangeId {
-        let exchange = shared.effects.next_exchange();
+    fn open(&mut self, now: Instant, to: Destination, purpose: Purpose, shared: &mut Shared) -> ExchangeId {
         shared.effects.stats.push_pulls_started += 1;
-        self.open.insert(exchange, OpenExchange::Outbound { dialed: DialedPushPull { to, purpose }, sent: false });
+        self.insert(now, DialedPushPull { to, purpose }, shared)
+    }
+
+    fn insert(&mut self, now: Instant, dialed: DialedPushPull, shared: &mut Shared) -> ExchangeId {
+        let exchange = shared.effects.next_exchange();
+        self.open.insert(exchange, OpenExchange::Outbound { dialed, sent: false });
         schedule_timeout(now, exchange, shared);
         exchange
     }
@@ -235,8 +276,8 @@ impl PushPulls {
     ) -> Option<AcceptedPushPull> {
         if let OpenExchange::Outbound { dialed: DialedPushPull { to, purpose }, sent } = self.open.get_mut(&exchange)? {
             if !std::mem::replace(sent, true) {
-                let bytes = own_state(purpose.is_join(), user_state, None, shared);
-                let to = *to;
+                let bytes = tagged(own_state(purpose.is_join(), user_state, None, shared), to.tag);
+                let to = to.addr;
                 let timeout = shared.config.stream_timeout;
                 shared.effects.push(Output::OpenStream { exchange, to, bytes, expect_reply: true, timeout });
             }
@@ -252,7 +293,9 @@ impl PushPulls {
 
     /// Closes an outgoing exchange. Returns `None` if it is not an open push/pull.
     pub(super) fn ended(&mut self, exchange: ExchangeId) -> Option<DialedPushPull> {
-        let OpenExchange::Outbound { dialed, .. } = self.open.get(&exchange)? else { return None };
+        let (OpenExchange::Pinging(dialed) | OpenExchange::Outbound { dialed, .. }) = self.open.get(&exchange)? else {
+            return None;
+        };
         let dialed = *dialed;
         self.close(exchange);
         Some(dialed)
@@ -262,7 +305,7 @@ impl PushPulls {
     /// the exchange if it was outgoing.
     pub(super) fn timeout_due(&mut self, exchange: ExchangeId, shared: &mut Shared) -> Option<DialedPushPull> {
         match self.close(exchange)? {
-            OpenExchange::Outbound { dialed, .. } => Some(dialed),
+            OpenExchange::Pinging(dialed) | OpenExchange::Outbound { dialed, .. } => Some(dialed),
             OpenExchange::Inbound(_) => {
                 shared.effects.push(Output::RespondStream { exchange, bytes: None });
                 None
@@ -278,7 +321,8 @@ impl PushPulls {
 
     /// Cancels and returns the outgoing exchanges that have not been sent yet.
     pub(super) fn cancel_unsent(&mut self) -> Vec<DialedPushPull> {
-        let is_unsent = |open: &OpenExchange| matches!(open, OpenExchange::Outbound { sent: false, .. });
+        let is_unsent =
+            |open: &OpenExchange| matches!(open, OpenExchange::Pinging(_) | OpenExchange::Outbound { sent: false, .. });
         let unsent: Vec<_> = self.open.iter().filter(|(_, open)| is_unsent(open)).map(|(id, _)| *id).collect();
         unsent.into_iter().filter_map(|exchange| self.ended(exchange)).collect()
     }

@@ -16,6 +16,11 @@ use super::gossip::direct::{send_compact, send_user};
 use super::gossip::writes::gossip_writes;
 use super::gossip::{gossip, gossip_now};
 use super::labels::checks::is_check;
+use super::lifecycle::fast_rejoin::announce_to_all;
+use super::lifecycle::rejoin::FailedMember;
+use super::lifecycle::restart::{lists_predecessor, successor_tag};
+use super::members::destination::Destination;
+use super::probing::responder::reply_address;
 use super::push_pull::contact::{Contact, ContactError, ContactErrorKind};
 use super::push_pull::merge;
 use super::push_pull::{AcceptedPushPull, COMPACT_PLACEHOLDER, DialedPushPull, Purpose};
@@ -24,8 +29,8 @@ use super::rules::{MemberChange, MemberMessage};
 use super::timers::Timer;
 use crate::clock::Now;
 use crate::wire::compact::{Compact, CompactMessage, Outbound, is_about_announcements};
-use crate::wire::message::{Ack, Message, PushPull, StreamMessage};
-use crate::wire::{Label, WireError, decode_packet};
+use crate::wire::message::{Ack, Message, Ping, PushPull, StreamMessage};
+use crate::wire::{Label, ProcessTag, WireError, decode_packet, encode_reply};
 
 /// A timer that is later than this suggests that the process was stalled, and that an ack or a refutation may still be
 /// unread. Such a probe is abandoned, and such a suspicion is extended by this time.
@@ -65,6 +70,13 @@ impl Swim {
             Input::StreamRequest { exchange, from, label, message } => {
                 self.on_stream_request(now, exchange, from, label, message);
             }
+            Input::PingForAnother { exchange, label, ping } => {
+                let ack = self.on_ping_for_another(now, &ping).map(StreamMessage::Ack);
+                let shared = &mut self.shared;
+                let bytes =
+                    ack.map(|ack| encode_reply(&ack, &shared.config.packet, &label, &mut shared.effects.nonces));
+                shared.effects.push(Output::RespondStream { exchange, bytes });
+            }
             Input::StreamReply { exchange, result } => self.on_stream_reply(now, exchange, result),
             Input::UserState { exchange, bytes } => self.on_user_state(now, exchange, bytes),
             Input::Join { id, seeds } => {
@@ -76,7 +88,10 @@ impl Swim {
                 self.continue_join(now, id);
             }
             Input::Reconnect { id } => {
-                self.joins.begin(now, id, self.rejoin.addresses(), Some(1), shared);
+                let addresses = self.rejoin.addresses();
+                let failed = addresses.iter().filter_map(|addr| self.rejoin.failed_at(*addr)).collect();
+                self.joins.begin(now, id, addresses, Some(1), shared);
+                self.joins.set_failed(id, failed);
                 self.continue_join(now, id);
             }
             Input::SetSeeds(seeds) => self.rejoin.set_seeds(now, seeds, shared),
@@ -128,8 +143,9 @@ impl Swim {
                 self.push_pulls.interval_due(now, due, has_name, shared);
             }
             Timer::Rejoin => {
-                let targets = self.rejoin.due(now, due, shared);
-                self.contact(now, targets, Purpose::Rejoin);
+                for addr in self.rejoin.due(now, due, shared) {
+                    self.contact_address(now, addr, self.rejoin.failed_at(addr), Purpose::Rejoin);
+                }
             }
             Timer::FastRejoin => {
                 let target = self.fast_rejoin.due(now, self.rejoin.seeds(), shared);
@@ -139,11 +155,14 @@ impl Swim {
                 let target = self.catch_up.due(due, shared);
                 self.contact(now, target, Purpose::CatchUp);
             }
-            Timer::JoinRetry(id, to) if shared.is_leaving => {
+            Timer::JoinRetry(id, addr) if shared.is_leaving => {
+                let to = self.joins.failed_at(id, addr).map_or(Destination::any_at(addr), |failed| failed.to);
                 let error = ContactError::from("this node is leaving the cluster".to_owned());
                 self.on_push_pull_end(now, DialedPushPull { to, purpose: Purpose::Join(id) }, Contact::Failed(error));
             }
-            Timer::JoinRetry(id, seed) => self.contact(now, [seed], Purpose::Join(id)),
+            Timer::JoinRetry(id, addr) => {
+                self.contact_address(now, addr, self.joins.failed_at(id, addr), Purpose::Join(id))
+            }
             Timer::JoinWiden(id) => {
                 self.joins.widen(now, id, shared);
                 self.continue_join(now, id);
@@ -192,6 +211,9 @@ impl Swim {
             Ok(packet) => packet,
             Err(error) => return self.on_unreadable_packet(from, bytes, error),
         };
+        if self.shared.is_for_another(packet.tag) {
+            return self.on_packet_for_another(now, from, &packet.messages);
+        }
         self.labels.record_label(from, &packet.label, &self.shared.members);
         if !self.shared.config.allowed_networks.allows(from.ip()) {
             self.shared.effects.push(Output::Outsider { ip: from.ip(), name: None });
@@ -201,6 +223,32 @@ impl Swim {
         }
         for message in packet.messages {
             self.on_message(now, from, message);
+        }
+    }
+
+    /// Drops a packet that is meant for an earlier process at this address, which may belong to another cluster.
+    fn on_packet_for_another(&mut self, now: Instant, from: SocketAddr, messages: &[Message]) {
+        self.shared.effects.stats.refuse_packet("for_another_process");
+        let Some(Message::Ping(ping)) = messages.first() else { return };
+        self.twin.pinged(ping, &mut self.shared);
+        if let Some(ack) = self.on_ping_for_another(now, ping) {
+            let to = reply_address(from, ping.source.as_ref(), &self.shared);
+            self.shared.send(to, &Message::Ack(ack));
+        }
+    }
+
+    /// Handles a ping with the tag of another process, and returns its ack if it gets one.
+    fn on_ping_for_another(&mut self, now: Instant, ping: &Ping) -> Option<Ack> {
+        let peer = self.restart.outdated_peer(now, ping, &self.shared);
+        self.contact(now, peer, Purpose::Repair);
+        self.restart.ack(ping, &self.shared)
+    }
+
+    /// Starts a push/pull with the target of the current probe, if the ack of its successor belongs to that probe.
+    fn on_successor_ack(&mut self, now: Instant, seq_no: u32, tag: ProcessTag) {
+        let target = self.probing.target_of(seq_no).and_then(|name| self.shared.members.get(name));
+        if let Some(addr) = target.and_then(|target| target.socket_addr()).filter(|_| !self.shared.is_leaving) {
+            self.push_pulls.begin_with_restarted(now, Destination { addr, tag: Some(tag) }, &mut self.shared);
         }
     }
 
@@ -240,9 +288,14 @@ impl Swim {
     /// Routes an ack to the state machine that sent the ping. Six state machines send pings, but they take their
     /// sequence numbers from one counter, so at most one recognizes the ack.
     fn on_ack(&mut self, now: Instant, from: SocketAddr, ack: &Ack) {
+        if let Some(tag) = successor_tag(ack) {
+            self.on_successor_ack(now, ack.seq_no, tag);
+            self.probing.ack(now, from, ack, &mut self.shared);
+            return;
+        }
         let shared = &mut self.shared;
         if let Some(seed) = self.fast_rejoin.ack(ack, shared) {
-            self.push_pulls.begin_with_restarted(now, seed, shared);
+            self.push_pulls.begin_with_restarted(now, Destination::any_at(seed), shared);
         } else if self.probing.ack(now, from, ack, shared) {
             self.reachability.acked();
         } else if !self.responder.ack(ack.seq_no, shared) && !self.twin.ack(now, ack.seq_no, shared) {
@@ -387,7 +440,13 @@ impl Swim {
         }
         if let Ok(Some(StreamMessage::Ack(ack))) = &result {
             self.reachability.stream_answered(now, &self.shared);
-            self.leave_check.ack(ack.seq_no);
+            if self.push_pulls.ping_answered(now, exchange, ack, &mut self.shared) {
+                return;
+            }
+            match successor_tag(ack) {
+                Some(tag) => self.on_successor_ack(now, ack.seq_no, tag),
+                None => self.leave_check.ack(ack.seq_no),
+            }
         }
         let is_ack = matches!(result, Ok(Some(StreamMessage::Ack(_))));
         if let attempts @ 1.. = self.path_check.stream_ended(now, exchange, is_ack, &mut self.shared) {
@@ -413,7 +472,7 @@ impl Swim {
                 match (label, dialed.purpose) {
                     (Err(error), _) => Contact::Failed(error),
                     (Ok(()), Purpose::Join(id)) => {
-                        match self.joins.schedule_retry(now, id, dialed.to, &mut self.shared) {
+                        match self.joins.schedule_retry(now, id, dialed.to.addr, &mut self.shared) {
                             Some(contact) => contact,
                             None => return,
                         }
@@ -450,18 +509,18 @@ impl Swim {
     }
 
     fn merge_response(&mut self, now: Instant, dialed: DialedPushPull, remote: PushPull) -> Contact {
-        let peer = remote.nodes.iter().find(|node| merge::is_at(node, dialed.to));
+        let peer = remote.nodes.iter().find(|node| merge::is_at(node, dialed.to.addr));
         let label = self.labels.check_response(remote.label.as_ref(), &mut self.shared);
         if let Err(error) = label.and_then(|()| merge::check_versions(peer, &mut self.shared)) {
             return Contact::Failed(error);
         }
         if dialed.purpose.is_join() {
-            self.twin.joined(now, dialed.to, &remote.nodes, &mut self.shared);
+            self.twin.joined(now, dialed.to.addr, &remote.nodes, &mut self.shared);
         }
-        if remote.user_state != COMPACT_PLACEHOLDER && dialed.to != self.shared.local.addr {
+        if remote.user_state != COMPACT_PLACEHOLDER && dialed.to.addr != self.shared.local.addr {
             self.path_check.state_received(&mut self.shared);
         }
-        self.fast_rejoin.responded(dialed.to, &remote.nodes, &mut self.shared);
+        self.fast_rejoin.responded(dialed.to.addr, &remote.nodes, &mut self.shared);
         // A bridge always rebroadcasts the members that it learns, because its zone learns of other zones only through
         // it.
         let rebroadcast = self.shared.is_bridge() || self.catch_up.should_rebroadcast(dialed.purpose);
@@ -476,11 +535,17 @@ impl Swim {
             return Contact::OwnAddress;
         }
         let PushPull { join, nodes, user_state, label: _ } = remote;
+        let before = self.shared.own_incarnation();
+        let has_restarted = lists_predecessor(&nodes, &self.shared);
         for node in nodes {
             match merge::to_message(node, origin, &self.shared.local.name) {
                 Some(message) => self.apply(now, message),
                 None => self.shared.effects.stats.refuse_message("member_state_unknown"),
             }
+        }
+        if has_restarted && self.shared.own_incarnation() != before {
+            // This node drops a member's traffic until that member has its tag, so do not wait for gossip.
+            announce_to_all(&mut self.shared);
         }
         if !user_state.is_empty() && user_state != COMPACT_PLACEHOLDER {
             self.shared.effects.push(Output::RemoteState { bytes: user_state, join });
@@ -491,15 +556,24 @@ impl Swim {
     // Joining and leaving
 
     /// Starts a push/pull with each target.
-    fn contact(&mut self, now: Instant, targets: impl IntoIterator<Item = SocketAddr>, purpose: Purpose) {
+    fn contact(&mut self, now: Instant, targets: impl IntoIterator<Item = Destination>, purpose: Purpose) {
         for to in targets {
             self.push_pulls.begin(now, to, purpose, &mut self.shared);
         }
     }
 
+    /// Starts a push/pull with the `failed` member at `addr`, or with the seed there if it is `None`.
+    fn contact_address(&mut self, now: Instant, addr: SocketAddr, failed: Option<FailedMember>, purpose: Purpose) {
+        match failed {
+            Some(failed) => self.push_pulls.begin_with_failed(now, failed, purpose, &mut self.shared),
+            None => self.contact(now, [Destination::any_at(addr)], purpose),
+        }
+    }
+
     fn continue_join(&mut self, now: Instant, id: u64) {
-        let targets = self.joins.next(id, &mut self.shared);
-        self.contact(now, targets, Purpose::Join(id));
+        for addr in self.joins.next(id, &mut self.shared) {
+            self.contact_address(now, addr, self.joins.failed_at(id, addr), Purpose::Join(id));
+        }
     }
 
     /// Reports the end of an outgoing push/pull to the state machine that started it.
@@ -511,8 +585,8 @@ impl Swim {
             self.reachability.stream_answered(now, &self.shared);
         }
         if purpose.is_join() {
-            self.rejoin.contacted(to, &contact);
-            self.shared.effects.push(Output::Contacted { to, contact: contact.clone() });
+            self.rejoin.contacted(to.addr, &contact);
+            self.shared.effects.push(Output::Contacted { to: to.addr, contact: contact.clone() });
             self.leave.send_leave_to(to, &mut self.shared);
         }
         match purpose {
@@ -520,11 +594,11 @@ impl Swim {
                 if contact == Contact::Answered {
                     self.catch_up.joined(now, to, &mut self.shared);
                 }
-                self.joins.contacted(now, id, to, contact, &mut self.shared);
+                self.joins.contacted(now, id, to.addr, contact, &mut self.shared);
                 self.continue_join(now, id);
             }
             Purpose::CatchUp if has_failed => self.catch_up.schedule_push_pull(now, &mut self.shared),
-            Purpose::Leave => self.leave_check.delivery_ended(to, contact == Contact::Answered),
+            Purpose::Leave => self.leave_check.delivery_ended(to.addr, contact == Contact::Answered),
             Purpose::CatchUp | Purpose::Periodic | Purpose::Repair | Purpose::Rejoin | Purpose::PathCheck(_) => {}
         }
     }

@@ -129,7 +129,9 @@ impl Rules {
         }
         if known.overrides(&alive) {
             if known.state != MemberState::Alive {
-                self.reminders.remind(now, &known, shared);
+                // The announcement may come from a new process, whose tag differs from the known one.
+                let announcer = Member { announced: alive.meta, ..Member::clone(&known) };
+                self.reminders.remind(now, &announcer, shared);
             }
             return None;
         }

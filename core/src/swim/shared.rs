@@ -4,7 +4,6 @@
 //! Each state machine owns its private data and is called with the time and this struct, so it can be read and tested
 //! on its own.
 
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,12 +15,17 @@ use super::config::SwimConfig;
 use super::effects::Effects;
 use super::gossip::audience::Audience;
 use super::gossip::broadcasts::{Broadcasts, MIN_TRANSMITS, retransmit_limit};
+use super::members::destination::Destination;
 use super::members::member::Member;
 use super::members::table::MemberTable;
+use super::members::trailer::tag_in;
 use super::probing::awareness::Awareness;
 use super::zones::Zones;
 use crate::wire::message::{Message, NodeName, Ping, Source, StreamMessage, UserBroadcast, WireIp};
-use crate::wire::{COMPOUND_HEADER, COMPOUND_PART, encode_message, encode_packets, encode_request, packet_overhead};
+use crate::wire::{
+    COMPOUND_HEADER, COMPOUND_PART, ProcessTag, TAG_HEADER, encode_message, encode_packets, encode_request,
+    packet_overhead, tagged,
+};
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -36,8 +40,8 @@ pub(super) struct Shared {
     pub(super) packets_use_connections: bool,
     pub(super) members: MemberTable,
     pub(super) zones: Zones,
-    /// Another address that has just announced this node's name. The router takes it, and starts to check it.
-    pub(super) reported_twin: Option<SocketAddr>,
+    /// Another process that has just announced this node's name. The router takes it, and starts to check it.
+    pub(super) reported_twin: Option<Destination>,
     /// When a probe last got no direct ack in time.
     pub(super) ack_missed_at: Option<Instant>,
     /// The longest round trip of the recent probes.
@@ -77,6 +81,15 @@ impl Shared {
 
     pub(super) fn is_self(&self, name: &NodeName) -> bool {
         *name == self.local.name
+    }
+
+    pub(super) fn own_tag(&self) -> Option<ProcessTag> {
+        tag_in(&self.local.meta)
+    }
+
+    /// Returns whether traffic with this tag is meant for another process.
+    pub(super) fn is_for_another(&self, tag: Option<ProcessTag>) -> bool {
+        tag.is_some() && tag != self.own_tag()
     }
 
     /// Returns whether any other member is alive or suspect.
@@ -122,7 +135,7 @@ impl Shared {
 
     /// Returns the maximum size of a message whose packet stays within `packet_budget`.
     pub(super) fn message_budget(&self) -> usize {
-        self.config.packet_budget.saturating_sub(packet_overhead(&self.config.packet))
+        self.config.packet_budget.saturating_sub(TAG_HEADER + packet_overhead(&self.config.packet))
     }
 
     pub(super) fn retransmit_limit(&self) -> u32 {
@@ -136,12 +149,12 @@ impl Shared {
     }
 
     /// Sends one message by itself, without a checksum.
-    pub(super) fn send(&mut self, to: SocketAddr, message: &Message) {
+    pub(super) fn send(&mut self, to: Destination, message: &Message) {
         self.send_parts(to, &[encode_message(message)], false);
     }
 
     /// Sends encoded messages without adding broadcasts.
-    pub(super) fn send_parts(&mut self, to: SocketAddr, parts: &[Bytes], crc: bool) {
+    pub(super) fn send_parts(&mut self, to: Destination, parts: &[Bytes], crc: bool) {
         let packets = self.packets(parts, crc);
         self.send_packets(to, &packets);
     }
@@ -164,10 +177,10 @@ impl Shared {
     }
 
     /// Sends packets that are already built, so that they can be reused for several members.
-    pub(super) fn send_packets(&mut self, to: SocketAddr, packets: &[Bytes]) {
+    pub(super) fn send_packets(&mut self, to: Destination, packets: &[Bytes]) {
         for bytes in packets {
             self.effects.stats.packets_sent += 1;
-            self.effects.push(Output::SendPacket { to, bytes: bytes.clone() });
+            self.effects.push(Output::SendPacket { to: to.addr, bytes: tagged(bytes.clone(), to.tag) });
         }
     }
 
@@ -176,8 +189,11 @@ impl Shared {
     /// Without broadcasts the packet has no checksum, as in memberlist, because a damaged ping or ack has no lasting
     /// effect. User broadcasts are not piggybacked to other zones, because probes cross zones all the time.
     ///
+    /// An ack without broadcasts also has no tag. It carries no state, and is the most frequent packet of an idle node.
+    ///
     /// Sources: SWIM §4.1; memberlist v0.6.0, net.go, `sendMsg`.
-    pub(super) fn send_with_piggyback(&mut self, to: SocketAddr, member: &Member, message: &Message) {
+    pub(super) fn send_with_piggyback(&mut self, member: &Member, message: &Message) {
+        let Some(to) = member.destination() else { return };
         let first = encode_message(message);
         let room = self.message_budget().saturating_sub(COMPOUND_HEADER + COMPOUND_PART + first.len());
         let limits = self.retransmit_limits();
@@ -188,29 +204,33 @@ impl Shared {
         };
         let mut parts = vec![first];
         parts.extend(self.parts_for(member, &broadcasts));
-        self.send_parts(to, &parts, member.supports_checksums() && parts.len() > 1);
+        let is_alone = parts.len() == 1;
+        let to = if is_alone && matches!(message, Message::Ack(_)) { Destination::any_at(to.addr) } else { to };
+        self.send_parts(to, &parts, member.supports_checksums() && !is_alone);
     }
 
     /// Sends one user message over its own stream.
-    pub(super) fn stream_user(&mut self, to: SocketAddr, bytes: Bytes) {
+    pub(super) fn stream_user(&mut self, to: Destination, bytes: Bytes) {
         let exchange = self.effects.next_exchange();
         let bytes = encode_request(&StreamMessage::User(bytes), &self.config.packet, &mut self.effects.nonces);
         let timeout = self.config.stream_timeout;
-        self.effects.push(Output::OpenStream { exchange, to, bytes, expect_reply: false, timeout });
+        let bytes = tagged(bytes, to.tag);
+        self.effects.push(Output::OpenStream { exchange, to: to.addr, bytes, expect_reply: false, timeout });
     }
 
     /// Pings a member over a stream. Returns `None` if the member does not support that.
     pub(super) fn stream_ping(&mut self, member: &Member, seq_no: u32, timeout: Duration) -> Option<ExchangeId> {
-        let to = member.socket_addr().filter(|_| member.supports_stream_pings())?;
+        let to = member.destination().filter(|_| member.supports_stream_pings())?;
         let ping = Ping { seq_no, node: member.name.clone(), source: self.source() };
         Some(self.stream_request(to, &StreamMessage::Ping(ping), timeout))
     }
 
     /// Sends a request over its own stream, and waits for the response.
-    pub(super) fn stream_request(&mut self, to: SocketAddr, request: &StreamMessage, timeout: Duration) -> ExchangeId {
+    pub(super) fn stream_request(&mut self, to: Destination, request: &StreamMessage, timeout: Duration) -> ExchangeId {
         let exchange = self.effects.next_exchange();
         let bytes = encode_request(request, &self.config.packet, &mut self.effects.nonces);
-        self.effects.push(Output::OpenStream { exchange, to, bytes, expect_reply: true, timeout });
+        let bytes = tagged(bytes, to.tag);
+        self.effects.push(Output::OpenStream { exchange, to: to.addr, bytes, expect_reply: true, timeout });
         exchange
     }
 

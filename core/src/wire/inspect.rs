@@ -27,6 +27,7 @@ use super::grafana::{Connection, Frame, FrameDecoder, MAX_PACKET};
 use super::kind;
 use super::layers::compound;
 use super::layers::label::{self, Label};
+use super::layers::tag::{self, ProcessTag};
 use super::message::{Message, StreamMessage};
 use super::packet::{PacketOptions, Unsealed, decode_message, decode_part, unpack, unseal};
 use super::stream::{StreamDecoder, StreamSide};
@@ -59,6 +60,8 @@ pub enum Layer {
         /// Payload length, in bytes.
         len: usize,
     },
+    /// The tag of the process that the input is meant for.
+    Tag(ProcessTag),
     /// A label header.
     Label(Label),
     /// An encryption layer.
@@ -179,8 +182,10 @@ pub fn packet(bytes: &Bytes, options: &PacketOptions) -> Inspection {
 fn inspect_packet(seen: &mut Inspection, bytes: &Bytes, options: &PacketOptions) {
     let mut budget = Budget::packet_of(options.max_unpacked);
     let mut trace = DecodeTrace::default();
-    let label = label::split(bytes).ok().flatten().map_or(Label::NONE, |(label, _)| Label::received(label));
-    let unsealed = unseal(bytes, options, &mut trace);
+    let (tag, bytes) = tag::split(bytes);
+    seen.layers.extend(tag.map(Layer::Tag));
+    let label = label::split(&bytes).ok().flatten().map_or(Label::NONE, |(label, _)| Label::received(label));
+    let unsealed = unseal(&bytes, options, &mut trace);
     let unpacked = unsealed.and_then(|Unsealed { bytes, maybe_encrypted, .. }| {
         // An encrypted packet starts with 0 or 1, which are also the type bytes of pings. Without the right key, it
         // therefore looks like a damaged ping.
@@ -270,6 +275,7 @@ fn inspect_stream(seen: &mut Inspection, bytes: &[u8], options: &PacketOptions, 
     let mut decoder = StreamDecoder::new(options, side);
     let polled = decoder.feed(bytes).and_then(|()| decoder.poll());
     let trace = decoder.trace();
+    seen.layers.extend(decoder.tag().map(Layer::Tag));
     // A dialed stream has no label header. Its decoder returns this node's own label, which must not be reported as a
     // layer of the input.
     let label = if side == StreamSide::Accepted { decoder.label().clone() } else { Label::NONE };

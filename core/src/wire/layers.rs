@@ -1,4 +1,4 @@
-//! The layers that wrap a message: label, encryption, checksum, compression and compound.
+//! The layers that wrap a message: process tag, label, encryption, checksum, compression and compound.
 
 pub mod compound;
 pub mod compress;
@@ -6,3 +6,4 @@ pub mod crc;
 pub mod crypt;
 pub mod label;
 pub(super) mod lzw;
+pub mod tag;

@@ -1,7 +1,7 @@
 //! Encoding and decoding of packets, such as UDP datagrams.
 //!
-//! The layers, outermost first, are label, encryption, checksum, compression, compound and message. The decoder accepts
-//! each at most once and only in this order, which is the order that every Go sender uses.
+//! The layers, outermost first, are process tag, label, encryption, checksum, compression, compound and message. The
+//! decoder accepts each at most once and only in this order, which is the order that every Go sender uses.
 //!
 //! Sources: memberlist v0.6.0, net.go, `rawSendMsgPacket`, `ingestPacket` and `handleCommand`.
 
@@ -22,6 +22,7 @@ use super::layers::compress::{self, Compression};
 use super::layers::crc::{self, CRC_HEADER};
 use super::layers::crypt::{self, EncryptionVersion};
 use super::layers::label::{self, Label};
+use super::layers::tag::{self, ProcessTag};
 use super::message::Message;
 
 /// Label, encryption and compression settings for packets and streams.
@@ -118,6 +119,8 @@ impl PacketOptions {
 /// A decoded packet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Packet {
+    /// The tag of the process that the packet is meant for. The caller must check it.
+    pub tag: Option<ProcessTag>,
     /// The packet's label.
     pub label: Label,
     /// The messages, in the order in which they were sent.
@@ -144,9 +147,10 @@ pub struct Packet {
 pub fn decode_packet(bytes: &Bytes, options: &PacketOptions) -> Result<Packet, WireError> {
     let mut budget = Budget::packet_of(options.max_unpacked);
     let mut trace = DecodeTrace::default();
-    let Unsealed { label, bytes, maybe_encrypted } = unseal(bytes, options, &mut trace)?;
+    let (tag, bytes) = tag::split(bytes);
+    let Unsealed { label, bytes, maybe_encrypted } = unseal(&bytes, options, &mut trace)?;
     match decode_plain(bytes, &mut budget, &mut trace) {
-        Ok(packet) => Ok(Packet { label, ..packet }),
+        Ok(packet) => Ok(Packet { tag, label, ..packet }),
         Err(_) if maybe_encrypted => Err(WireError::NotDecrypted),
         Err(error) => Err(error),
     }

@@ -1,8 +1,8 @@
 //! Decoding of streams, which carry one message in each direction of a connection.
 //!
-//! The layers, outermost first, are label (sent only by the dialer), encryption, compression and message. Streams have
-//! no checksums or compounds. A [`StreamDecoder`] accepts input in chunks of any size and scans each byte once per
-//! layer.
+//! The layers, outermost first, are process tag and label (both sent only by the dialer), encryption, compression and
+//! message. Streams have no checksums or compounds. A [`StreamDecoder`] accepts input in chunks of any size and scans
+//! each byte once per layer.
 //!
 //! The encrypted frame is `0a ‖ length (u32, big-endian) ‖ blob` (see [`crypt`]). Its five header bytes and the
 //! dialer's label are authenticated in both directions. Streams are encoded by
@@ -25,6 +25,7 @@ use super::kind;
 use super::layers::compress;
 use super::layers::crypt;
 use super::layers::label::Label;
+use super::layers::tag::{self, ProcessTag, TAG_HEADER};
 use super::message::{PushPull, StreamMessage};
 use super::packet::PacketOptions;
 
@@ -108,6 +109,7 @@ pub struct StreamDecoder {
     options: PacketOptions,
     /// The label that the dialer sent. In an encrypted stream it is part of the authenticated data.
     label: Label,
+    tag: Option<ProcessTag>,
     phase: Phase,
     depth: Depth,
     layer: StreamLayer,
@@ -126,6 +128,7 @@ impl StreamDecoder {
     pub fn new(options: &PacketOptions, side: StreamSide) -> Self {
         Self {
             label: options.label.clone(),
+            tag: None,
             options: options.clone(),
             depth: Depth::Arriving,
             phase: match side {
@@ -198,6 +201,12 @@ impl StreamDecoder {
         &self.label
     }
 
+    /// Returns the tag of the process that the stream is meant for. The caller must check it.
+    #[must_use]
+    pub const fn tag(&self) -> Option<ProcessTag> {
+        self.tag
+    }
+
     /// Returns whether the stream's label has been received and accepted. Always `true` for a dialed stream.
     #[must_use]
     pub fn is_admitted(&self) -> bool {
@@ -255,6 +264,9 @@ impl StreamDecoder {
         loop {
             self.phase = match self.phase {
                 Phase::Label => {
+                    if !self.take_tag() {
+                        return Ok(None);
+                    }
                     let Some((label, len)) = self.options.check_label(&self.layer.buffer)? else { return Ok(None) };
                     self.label = self.options.label_of(label);
                     self.layer.buffer.advance(len);
@@ -299,6 +311,19 @@ impl StreamDecoder {
                 Phase::Done => return Ok(None),
             };
         }
+    }
+
+    /// Removes the tag that may precede the label. Returns `false` if only a part of it has arrived.
+    fn take_tag(&mut self) -> bool {
+        if self.tag.is_some() {
+            return true;
+        }
+        self.tag = ProcessTag::in_header(&self.layer.buffer);
+        if self.tag.is_some() {
+            self.layer.buffer.advance(TAG_HEADER);
+            return true;
+        }
+        !tag::is_incomplete(&self.layer.buffer)
     }
 
     /// Returns the phase that follows the type byte `kind`.

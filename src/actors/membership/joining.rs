@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::Recipient;
@@ -95,7 +96,7 @@ impl Joiner {
         if self.shared.join_members.is_empty() {
             self.shared.joined.send_replace(JoinState::Done);
             if later.is_empty() {
-                return;
+                return self.set_has_no_seed(true);
             }
             self.set_phase(JoinPhase::Over);
         } else if self.shared.seed_tracker.phase() != JoinPhase::Over {
@@ -120,6 +121,10 @@ impl Joiner {
                 backoff.next_delay()
             };
             tokio::time::sleep(pause).await;
+            if self.shared.join_members.is_empty() {
+                // Rejoining has tried its seeds by now. The core disregards this once the node has had a peer.
+                self.set_has_no_seed(true);
+            }
         }
     }
 
@@ -130,6 +135,9 @@ impl Joiner {
         let mut fast_backoff = Backoff::new(QUICK_RETRY, FAST_RETRY);
         for attempt in 1_u32.. {
             let tried = self.try_join().await;
+            // A name may resolve, or gain addresses, during the quick attempts.
+            let has_all_seeds = self.seeds.errors().is_empty() && !(tried.is_alone() && self.seeds.may_change());
+            self.set_has_no_seed(tried.joined == 0 && (has_all_seeds || attempt >= QUICK_ATTEMPTS));
             if let Some(min_seeds) = policy.fast.filter(|min_seeds| !tried.reaches(*min_seeds)) {
                 if attempt == FAST_ATTEMPTS {
                     return self.abort(format!(
@@ -175,6 +183,10 @@ impl Joiner {
                 tokio::time::sleep(backoff.next_delay()).await;
             }
         }
+    }
+
+    fn set_has_no_seed(&self, has_no_seed: bool) {
+        self.shared.has_no_seed.store(has_no_seed, Ordering::Relaxed);
     }
 
     /// Ends the node.

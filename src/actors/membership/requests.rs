@@ -3,7 +3,7 @@
 use actix::{Context, Handler};
 use annulus_core::swim::MAX_APPLICATION_META;
 use annulus_core::swim::{ExchangeId, Input, UnconfirmedLeave};
-use annulus_core::wire::Keyring;
+use annulus_core::wire::{Keyring, StreamMessage};
 
 use super::{INBOUND, Membership};
 use crate::actors::protocol::keys::{KeyChangeError, LabelCheck};
@@ -23,8 +23,12 @@ impl Handler<StreamRequest> for Membership {
     fn handle(&mut self, request: StreamRequest, ctx: &mut Context<Self>) -> Self::Result {
         let (id, answer) = self.inbound.register();
         let exchange = ExchangeId(INBOUND | id);
-        let StreamRequest { from, label, message } = request;
-        self.input(Input::StreamRequest { exchange, from, label, message }, ctx);
+        let StreamRequest { from, label, message, is_for_another } = request;
+        let input = match message {
+            StreamMessage::Ping(ping) if is_for_another => Input::PingForAnother { exchange, label, ping },
+            message => Input::StreamRequest { exchange, from, label, message },
+        };
+        self.input(input, ctx);
         // Drop pending requests whose streams have stopped waiting.
         self.inbound.remove_abandoned();
         answer

@@ -50,6 +50,8 @@ pub(crate) struct MembershipShared {
     pub(crate) fast_rejoin: AtomicBool,
     /// Whether the gossip store has values, which has the same effect.
     pub(crate) has_values: AtomicBool,
+    /// Whether this node has tried all its seeds, if it has any, and reached none. Set by the joiner.
+    pub(crate) has_no_seed: AtomicBool,
     /// Whether peers still reserve this node's name for another address.
     pub(crate) awaits_name: AtomicBool,
     /// Whether an earlier process with this node's name may still be running. Read by shard tables.

@@ -102,6 +102,7 @@ fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Membe
         needs_full_encoding: Arc::default(),
         fast_rejoin: false.into(),
         has_values: false.into(),
+        has_no_seed: false.into(),
         awaits_name: false.into(),
         may_have_twin: false.into(),
         merging_peers: Arc::default(),

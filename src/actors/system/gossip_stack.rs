@@ -12,7 +12,7 @@ use annulus_core::swim::Networks;
 use annulus_core::swim::{Durable, LocalNode, Mirroring, Place, RemovalWindow, SwimConfig, Trailer};
 use annulus_core::wire::grafana;
 use annulus_core::wire::message::NodeName;
-use annulus_core::wire::{EncryptionVersion, Key, KeyError, Keyring, Label, PacketOptions};
+use annulus_core::wire::{EncryptionVersion, Key, KeyError, Keyring, Label, PacketOptions, ProcessTag};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -144,7 +144,9 @@ pub(super) fn start_gossip(
     let removal_window = config.memberlist.removal_window;
     let started = env.now().unix_secs().try_into().unwrap_or_default();
     let removals = (own_types && !removal_window.is_zero()).then(|| RemovalWindow::new(started));
+    let tag = own_types.then(|| ProcessTag::random(&mut env.rng()));
     let trailer = Trailer {
+        tag,
         compact,
         own_types,
         pages: own_types,
@@ -198,6 +200,7 @@ pub(super) fn start_gossip(
         env: env.clone(),
         transport,
         plaintext: (!config.memberlist.tls_enabled).then_some(config.memberlist.transport),
+        tag,
         queue: queue.clone(),
         wire: wire.clone(),
         stream_timeout: swim.stream_timeout,
@@ -219,6 +222,7 @@ pub(super) fn start_gossip(
         needs_full_encoding: gossip_shared.needs_full_encoding.clone(),
         fast_rejoin: false.into(),
         has_values: false.into(),
+        has_no_seed: false.into(),
         awaits_name: false.into(),
         may_have_twin: false.into(),
         merging_peers: gossip_shared.merging_peers.clone(),

@@ -96,6 +96,6 @@ async fn ping(shared: &TransportShared, mut stream: impl Stream, deadline: Insta
     streams::write(&mut stream, &request).await.ok()?;
     let limits = ReadLimits::new(deadline, MAX_RESPONSE);
     let mut permit = shared.budget.permit();
-    let (_, response) = streams::read(&mut stream, &options, StreamSide::Dialed, &limits, &mut permit).await.ok()?;
-    matches!(response, StreamMessage::Ack(_)).then_some(())
+    let response = streams::read(&mut stream, &options, StreamSide::Dialed, &limits, &mut permit).await.ok()?;
+    matches!(response.message, StreamMessage::Ack(_)).then_some(())
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use annulus_core::swim::{ContactError, ContactErrorKind};
-use annulus_core::wire::{Label, PacketOptions, StreamDecoder, StreamMessage, StreamSide, WireError};
+use annulus_core::wire::{Label, PacketOptions, ProcessTag, StreamDecoder, StreamMessage, StreamSide, WireError};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -26,6 +26,8 @@ pub(crate) enum StreamError {
     Read(#[from] ReadError<WireError>),
     #[error("the stream ended without a message")]
     NoMessage,
+    #[error("the stream is meant for another process at this address")]
+    ForAnotherProcess,
 }
 
 impl StreamError {
@@ -40,6 +42,7 @@ impl StreamError {
             Self::Read(ReadError::TooLarge { .. }) => "too_large",
             Self::Read(ReadError::Overloaded) => "overloaded",
             Self::Read(ReadError::Closed { .. }) | Self::NoMessage => "no_message",
+            Self::ForAnotherProcess => "for_another_process",
         }
     }
 
@@ -67,7 +70,7 @@ impl StreamError {
             Self::Read(ReadError::Closed { .. } | ReadError::TooLarge { .. }) | Self::NoMessage => {
                 ContactErrorKind::Unreadable
             }
-            Self::Read(ReadError::Overloaded) => ContactErrorKind::Other,
+            Self::Read(ReadError::Overloaded) | Self::ForAnotherProcess => ContactErrorKind::Other,
         };
         ContactError::new(kind, self.to_string())
     }
@@ -79,6 +82,15 @@ impl StreamError {
             _ => None,
         }
     }
+}
+
+/// A message that was read from a stream.
+#[derive(Debug)]
+pub(crate) struct Received {
+    /// The tag of the process that the message is meant for.
+    pub(crate) tag: Option<ProcessTag>,
+    pub(crate) label: Label,
+    pub(crate) message: StreamMessage,
 }
 
 /// A failure to read a message from a stream.
@@ -135,15 +147,15 @@ impl Drop for Active {
     }
 }
 
-/// Reads one message and returns it with its label. Memory use grows as data arrives, bounded by the decoder's limits
-/// and by the budget that all streams share. Keep the permit for as long as the message is alive.
+/// Reads one message. Memory use grows as data arrives, bounded by the decoder's limits and by the
+/// budget that all streams share. Keep the permit for as long as the message is alive.
 pub(crate) async fn read(
     stream: &mut (impl AsyncRead + Unpin),
     options: &PacketOptions,
     side: StreamSide,
     limits: &ReadLimits,
     permit: &mut BytePermit,
-) -> Result<(Label, StreamMessage), ReadFailure> {
+) -> Result<Received, ReadFailure> {
     let mut decoder = StreamDecoder::new(options, side);
     let mut message = None;
     let mut first_byte = None;
@@ -159,7 +171,7 @@ pub(crate) async fn read(
         // Decompression happens in one step, so its memory can be charged to the budget only afterwards. Only one
         // stream at a time can exceed the budget this way.
         (Ok(_), _) if !permit.try_grow(decoder.decompressed()) => ReadError::Overloaded.into(),
-        (Ok(_), Some(message)) => return Ok((decoder.label().clone(), message)),
+        (Ok(_), Some(message)) => return Ok(Received { tag: decoder.tag(), label: decoder.label().clone(), message }),
         // The peer closed the stream in the middle of a message. Use the decoder's error, which says what was missing.
         (Err(ReadError::Closed { received }), _) if received > 0 => {
             decoder.finish().map_or_else(StreamError::from, |()| StreamError::NoMessage)

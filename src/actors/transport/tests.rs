@@ -27,6 +27,7 @@ fn shared(transport: Arc<dyn Transport>, options: &PacketOptions) -> Arc<Transpo
         env: Env::default(),
         transport,
         plaintext: None,
+        tag: None,
         queue: Arc::default(),
         rejected_peers: RejectedPeers::new(EventHub::default(), wire.clone()),
         wire,
@@ -72,7 +73,7 @@ fn decode_error_is_sent_to_a_peer_with_the_same_label_but_not_to_a_foreign_one()
             let side = StreamSide::Dialed;
             let answer = streams::read(&mut stream, own, side, &limits, &mut budget.permit()).await;
             match (answer, expected) {
-                (Ok((_, StreamMessage::Error(text))), Ok(expected)) => assert_eq!(text, expected),
+                (Ok(Received { message: StreamMessage::Error(text), .. }), Ok(expected)) => assert_eq!(text, expected),
                 (Err(_), Err(())) => {}
                 (answer, expected) => panic!("{answer:?} is not {expected:?}"),
             }
@@ -253,6 +254,6 @@ fn failed_io_loop_restarts_the_actor_which_resumes_receiving_and_accepting() {
         let side = StreamSide::Dialed;
         let options = PacketOptions::default();
         let answer = streams::read(&mut stream, &options, side, &limits, &mut budget.permit()).await;
-        assert!(matches!(answer, Ok((_, StreamMessage::Error(_)))), "{answer:?}");
+        assert!(matches!(answer, Ok(Received { message: StreamMessage::Error(_), .. })), "{answer:?}");
     });
 }

@@ -1,7 +1,7 @@
 //! Carries the requests and responses of value transfers on streams.
 
 use annulus_core::kv::gossip::transfer::{Envelope, Outgoing, Response};
-use annulus_core::wire::{Compression, Label, PacketOptions, StreamMessage, encode_reply, encode_request};
+use annulus_core::wire::{Compression, Label, PacketOptions, StreamMessage, encode_reply, encode_request, tagged};
 use bytes::Bytes;
 
 use super::TransportShared;
@@ -13,10 +13,11 @@ pub(crate) async fn send(membership: &MembershipShared, request: Outgoing) -> Re
     let members = membership.members.load_full();
     let member = members.list.iter().find(|member| member.name == request.to);
     let to = member.and_then(|member| member.socket_addr()).ok_or("its address is unknown")?;
+    let tag = member.and_then(|member| member.tag());
 
     let message = StreamMessage::User(request.message.encode());
     let options = for_pages(&membership.wire.options());
-    let bytes = encode_request(&message, &options, &mut membership.env.rng());
+    let bytes = tagged(encode_request(&message, &options, &mut membership.env.rng()), tag);
     let stream = OpenStream { to, bytes, expect_reply: true, timeout: membership.config.stream_timeout };
     let reply = membership.streams.send(stream).await.map_err(|error| error.to_string())?;
 

@@ -101,6 +101,12 @@ pub(super) static REJECTIONS: &[Rejection] = &[
     },
     Rejection {
         metric: "annulus_packets_refused_total",
+        reasons: &["for_another_process"],
+        cause: "The traffic is meant for an earlier process at this address, of this cluster or another. That is normal \
+            after a restart, also for streams.",
+    },
+    Rejection {
+        metric: "annulus_packets_refused_total",
         reasons: &["over_rate", "too_many_new_members"],
         cause: "Packets or new members arrive faster than the [limits](limits.md#limits-on-peers) allow.",
     },

@@ -242,7 +242,7 @@ impl Request {
 
     /// Sends the request on a stream. Returns `None` if the member is no longer known.
     fn open_stream(&self, to: &NodeName, message: Bytes, shared: &mut Shared) -> Option<ExchangeId> {
-        let to = shared.members.get(to)?.socket_addr()?;
+        let to = shared.members.get(to)?.destination()?;
         let transfer = Duration::from_millis(self.size as u64 * 1000 / STREAM_SPEED);
         let timeout = shared.config.stream_timeout.min(STREAM_SETUP + transfer);
         Some(shared.stream_request(to, &StreamMessage::User(message), timeout))

@@ -24,7 +24,7 @@ pub(in crate::swim) fn send_user(to: &NodeName, messages: Vec<Bytes>, shared: &m
         return messages.iter().for_each(|_| shared.effects.stats.refuse_message("send_to_unknown_member"));
     };
     let crc = member.supports_checksums();
-    let Some(to) = member.socket_addr() else { return };
+    let Some(to) = member.destination() else { return };
 
     let mut parts = Vec::new();
     for bytes in messages {

@@ -81,12 +81,10 @@ impl LabelCheck {
     fn ping_pending(&self, shared: &mut Shared) {
         let options = PacketOptions { label: self.label.clone(), ..shared.config.packet.clone() };
         for (seq_no, node) in &self.waiting {
-            let Some(to) = shared.members.get(node).and_then(|member| member.socket_addr()) else { continue };
+            let Some(to) = shared.members.get(node).and_then(|member| member.destination()) else { continue };
             let ping = Message::Ping(Ping { seq_no: *seq_no, node: node.clone(), source: shared.source() });
-            for bytes in encode_packets(&[encode_message(&ping)], &options, false, &mut shared.effects.nonces) {
-                shared.effects.stats.packets_sent += 1;
-                shared.effects.push(Output::SendPacket { to, bytes });
-            }
+            let packets = encode_packets(&[encode_message(&ping)], &options, false, &mut shared.effects.nonces);
+            shared.send_packets(to, &packets);
         }
     }
 }

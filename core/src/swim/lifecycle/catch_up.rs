@@ -11,11 +11,11 @@
 //! broadcasts would be most of the traffic. A node that joined through several members, or that others joined through,
 //! may connect two clusters and rebroadcasts everything. So does a bridge between [zones](crate::swim::zones).
 
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
 
+use crate::swim::members::destination::Destination;
 use crate::swim::push_pull::Purpose;
 use crate::swim::shared::Shared;
 use crate::swim::timers::Timer;
@@ -40,7 +40,7 @@ pub(crate) struct CatchUp {
     at: Option<Instant>,
     delay: Duration,
     /// The member that this node joined through, until it has been contacted again.
-    seed: Option<SocketAddr>,
+    seed: Option<Destination>,
     /// The number of members that this node joined through.
     joins: u32,
     /// Whether another node joined through this one.
@@ -49,7 +49,7 @@ pub(crate) struct CatchUp {
 
 impl CatchUp {
     /// Records a successful join and opens the catch-up window.
-    pub(crate) fn joined(&mut self, now: Instant, seed: SocketAddr, shared: &mut Shared) {
+    pub(crate) fn joined(&mut self, now: Instant, seed: Destination, shared: &mut Shared) {
         self.joins = self.joins.saturating_add(1);
         self.until = Some(now + WINDOW);
         self.delay = INITIAL_DELAY;
@@ -88,8 +88,8 @@ impl CatchUp {
         shared.effects.timers.schedule(now + delay, Timer::CatchUp);
     }
 
-    /// Handles [`Timer::CatchUp`] and returns the address to contact.
-    pub(crate) fn due(&mut self, due: Instant, shared: &mut Shared) -> Option<SocketAddr> {
+    /// Handles [`Timer::CatchUp`] and returns the peer to contact.
+    pub(crate) fn due(&mut self, due: Instant, shared: &mut Shared) -> Option<Destination> {
         if self.at != Some(due) {
             return None;
         }
@@ -99,7 +99,7 @@ impl CatchUp {
         }
         self.seed
             .take()
-            .or_else(|| shared.choose(Traffic::State, 1, |m| m.state == MemberState::Alive).first()?.socket_addr())
+            .or_else(|| shared.choose(Traffic::State, 1, |m| m.state == MemberState::Alive).first()?.destination())
     }
 }
 
@@ -118,13 +118,13 @@ mod tests {
         let mut shared = shared(now, 3);
         catch_up.schedule_push_pull(now.mono, &mut shared);
         assert_eq!(catch_up.at, None, "a node that never joined has nothing to catch up with");
-        catch_up.joined(now.mono, addr(9), &mut shared);
+        catch_up.joined(now.mono, Destination::any_at(addr(9)), &mut shared);
         let due = catch_up.at.unwrap();
-        assert_eq!(catch_up.due(due, &mut shared), Some(addr(9)));
+        assert_eq!(catch_up.due(due, &mut shared), Some(Destination::any_at(addr(9))));
         assert_eq!(catch_up.at, None, "repeats only if new members were learned");
         catch_up.schedule_push_pull(due, &mut shared);
         let other = catch_up.due(catch_up.at.unwrap(), &mut shared).unwrap();
-        assert!([addr(2), addr(3)].contains(&other), "{other}");
+        assert!([addr(2), addr(3)].contains(&other.addr), "{other:?}");
         catch_up.schedule_push_pull(now.mono + WINDOW, &mut shared);
         assert_eq!(catch_up.at, None, "catch-up stops after the window");
     }
@@ -137,9 +137,9 @@ mod tests {
         let rebroadcast =
             |catch_up: &CatchUp| [Purpose::Join(1), Purpose::CatchUp].map(|why| catch_up.should_rebroadcast(why));
         assert_eq!(rebroadcast(&catch_up), [false, false]);
-        catch_up.joined(now.mono, addr(8), &mut shared);
+        catch_up.joined(now.mono, Destination::any_at(addr(8)), &mut shared);
         assert_eq!(rebroadcast(&catch_up), [true, false], "another join may lead to another cluster");
-        catch_up.joined(now.mono, addr(9), &mut shared);
+        catch_up.joined(now.mono, Destination::any_at(addr(9)), &mut shared);
         assert_eq!(rebroadcast(&catch_up), [true, true]);
         let mut host = CatchUp::default();
         host.mark_as_seed();

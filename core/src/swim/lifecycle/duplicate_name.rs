@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use crate::swim::api::Output;
+use crate::swim::members::destination::Destination;
 use crate::swim::push_pull::merge::is_at;
 use crate::swim::shared::Shared;
 use crate::swim::timers::Timer;
@@ -33,7 +34,7 @@ pub(crate) struct Twin {
 
 #[derive(Debug)]
 struct Check {
-    addr: SocketAddr,
+    twin: Destination,
     ping: Ping,
     /// When the check ends unless an ack arrives.
     until: Instant,
@@ -60,7 +61,7 @@ impl Twin {
     /// Handles the member list in a peer's push/pull request. If the twin first appears in such a request, this node
     /// started before the twin.
     pub(crate) fn requested(&mut self, nodes: &[PushNode], shared: &Shared) {
-        if self.starting_until.is_some() && other_address(nodes, shared).is_some() {
+        if self.starting_until.is_some() && other_process(nodes, shared).is_some() {
             self.starting_until = None;
         }
     }
@@ -70,28 +71,28 @@ impl Twin {
         if self.starting_until.is_none_or(|until| now > until) {
             return;
         }
-        let Some(addr) = other_address(nodes, shared) else { return };
+        let Some(twin) = other_process(nodes, shared) else { return };
         // A twin always lists itself. So if the response came from the twin and this node is already in a cluster, it
         // does not prove that this node started later.
-        if addr == seed && shared.has_live_peers() {
+        if twin.addr == seed && shared.has_live_peers() {
             return;
         }
         self.starting_until = None;
-        shared.effects.push(Output::Twin { addr, running: true });
-        self.begin(now, addr, true, shared);
+        shared.effects.push(Output::Twin { addr: twin.addr, running: true });
+        self.begin(now, twin, true, shared);
     }
 
     /// Handles the report that another address has announced this node's name.
-    pub(crate) fn reported(&mut self, now: Instant, addr: SocketAddr, shared: &mut Shared) {
+    pub(crate) fn reported(&mut self, now: Instant, twin: Destination, shared: &mut Shared) {
         if self.check.is_none() {
-            self.begin(now, addr, false, shared);
+            self.begin(now, twin, false, shared);
         }
     }
 
-    fn begin(&mut self, now: Instant, addr: SocketAddr, is_earlier: bool, shared: &mut Shared) {
+    fn begin(&mut self, now: Instant, twin: Destination, is_earlier: bool, shared: &mut Shared) {
         let seq_no = shared.effects.next_seq_no();
         let ping = Ping { seq_no, node: shared.local.name.clone(), source: shared.source() };
-        self.check = Some(Check { addr, ping, until: now + FIRST_ACK_TIMEOUT, is_earlier });
+        self.check = Some(Check { twin, ping, until: now + FIRST_ACK_TIMEOUT, is_earlier });
         self.due(now, shared);
     }
 
@@ -101,7 +102,7 @@ impl Twin {
         if now >= check.until {
             return self.end(shared);
         }
-        shared.send(check.addr, &Message::Ping(check.ping.clone()));
+        shared.send(check.twin, &Message::Ping(check.ping.clone()));
         shared.effects.timers.schedule(now + PING_INTERVAL, Timer::Twin);
     }
 
@@ -117,23 +118,24 @@ impl Twin {
     pub(crate) fn ack(&mut self, now: Instant, seq_no: u32, shared: &mut Shared) -> bool {
         let Some(check) = self.check.as_mut().filter(|check| check.ping.seq_no == seq_no) else { return false };
         check.until = now + SILENCE_TIMEOUT;
-        shared.effects.push(Output::Twin { addr: check.addr, running: true });
+        shared.effects.push(Output::Twin { addr: check.twin.addr, running: true });
         true
     }
 
     fn end(&mut self, shared: &mut Shared) {
-        if let Some(Check { addr, .. }) = self.check.take() {
-            shared.effects.push(Output::Twin { addr, running: false });
+        if let Some(Check { twin, .. }) = self.check.take() {
+            shared.effects.push(Output::Twin { addr: twin.addr, running: false });
         }
     }
 }
 
-/// Returns the address at which `nodes` lists this node's name as alive. Returns `None` if there is no such entry, or
+/// Returns the process that `nodes` lists as alive under this node's name. Returns `None` if there is no such entry, or
 /// if the address is this node's own or outside the allowed networks.
-fn other_address(nodes: &[PushNode], shared: &Shared) -> Option<SocketAddr> {
+fn other_process(nodes: &[PushNode], shared: &Shared) -> Option<Destination> {
     let node = nodes.iter().find(|node| shared.is_self(&node.name))?;
     let ip = node.addr.to_ip()?;
     let networks = &shared.config.allowed_networks;
     let is_other = node.state == Some(MemberState::Alive) && !is_at(node, shared.local.addr);
-    (is_other && (networks.is_empty() || networks.allows(ip))).then(|| SocketAddr::new(ip, node.port))
+    (is_other && (networks.is_empty() || networks.allows(ip)))
+        .then(|| Destination::announced(SocketAddr::new(ip, node.port), &node.meta))
 }

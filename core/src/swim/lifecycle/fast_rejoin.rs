@@ -17,6 +17,7 @@ use bytes::Bytes;
 use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom};
 
+use crate::swim::members::destination::Destination;
 use crate::swim::push_pull::merge::is_at;
 use crate::swim::shared::Shared;
 use crate::swim::timers::{Timer, TimerId};
@@ -90,7 +91,7 @@ impl FastRejoin {
     }
 
     /// Handles [`Timer::FastRejoin`]. Returns the peer for a push/pull to obtain this node's name, if one is due.
-    pub(crate) fn due(&mut self, now: Instant, seeds: &[SocketAddr], shared: &mut Shared) -> Option<SocketAddr> {
+    pub(crate) fn due(&mut self, now: Instant, seeds: &[SocketAddr], shared: &mut Shared) -> Option<Destination> {
         self.pings.clear();
         self.timer = None;
         if shared.is_leaving {
@@ -108,16 +109,16 @@ impl FastRejoin {
             return None;
         }
         let peers = live_peers(shared);
-        let reserving = self.reserved_by.iter().filter(|peer| peers.contains(peer));
+        let reserving = self.reserved_by.iter().filter_map(|peer| peers.get(peer));
         let rng = &mut shared.effects.rng;
-        reserving.choose(rng).or_else(|| peers.iter().choose(rng)).copied()
+        reserving.choose(rng).or_else(|| peers.values().choose(rng)).copied()
     }
 
     fn ping_seeds(&mut self, seeds: &[SocketAddr], shared: &mut Shared) {
         self.unknown_to.retain(|seed, _| seeds.contains(seed));
         let peers = live_peers(shared);
         let (live, missing): (Vec<SocketAddr>, Vec<SocketAddr>) =
-            seeds.iter().copied().filter(|seed| *seed != shared.local.addr).partition(|seed| peers.contains(seed));
+            seeds.iter().copied().filter(|seed| *seed != shared.local.addr).partition(|seed| peers.contains_key(seed));
         let mut targets: Vec<SocketAddr> = missing.sample(&mut shared.effects.rng, MAX_PINGS).copied().collect();
         // A seed that restarts quickly fails no probe, so it still counts as live.
         if shared.effects.rng.random_range(0..peers.len() + 1) < LIVE_SEED_PINGERS {
@@ -127,7 +128,7 @@ impl FastRejoin {
             let seq_no = shared.effects.next_seq_no();
             let ping = Ping { seq_no, node: "".into(), source: shared.source() };
             self.pings.insert(seq_no, to);
-            shared.send(to, &Message::Ping(ping));
+            shared.send(Destination::any_at(to), &Message::Ping(ping));
         }
     }
 
@@ -163,7 +164,7 @@ impl FastRejoin {
         });
         let before = self.reserved_by.len();
         let peers = live_peers(shared);
-        self.reserved_by.retain(|peer| *peer != from && peers.contains(peer));
+        self.reserved_by.retain(|peer| *peer != from && peers.contains_key(peer));
         if reserved && self.reserved_by.len() < MAX_RESERVING_PEERS {
             self.reserved_by.push(from);
         }
@@ -179,16 +180,18 @@ impl FastRejoin {
 }
 
 /// Sends this node's announcement directly to every live peer.
-fn announce_to_all(shared: &mut Shared) {
+pub(crate) fn announce_to_all(shared: &mut Shared) {
     let Some(own) = shared.members.get(&shared.local.name) else { return };
     let announcement = Message::Alive(own.to_alive());
-    for peer in live_peers(shared) {
+    let peers = shared.members.iter().filter(|member| member.is_live()).filter_map(|member| member.destination());
+    let peers: BTreeSet<Destination> = peers.filter(|peer| peer.addr != shared.local.addr).collect();
+    for peer in peers {
         shared.send(peer, &announcement);
     }
 }
 
-/// Returns the addresses of the live members, except this node's address.
-fn live_peers(shared: &Shared) -> BTreeSet<SocketAddr> {
-    let addresses = shared.members.iter().filter(|member| member.is_live()).filter_map(|member| member.socket_addr());
-    addresses.filter(|address| *address != shared.local.addr).collect()
+/// Returns the live members by address, except those at this node's address.
+fn live_peers(shared: &Shared) -> BTreeMap<SocketAddr, Destination> {
+    let peers = shared.members.iter().filter(|member| member.is_live()).filter_map(|member| member.destination());
+    peers.filter(|peer| peer.addr != shared.local.addr).map(|peer| (peer.addr, peer)).collect()
 }

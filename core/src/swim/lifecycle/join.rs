@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
+use super::rejoin::FailedMember;
 use crate::swim::api::Output;
 use crate::swim::config::JOIN_CONCURRENCY;
 use crate::swim::push_pull::contact::{Contact, ContactError};
@@ -45,6 +46,8 @@ pub(crate) struct Joins {
 #[derive(Debug, Default)]
 struct Join {
     waiting: VecDeque<SocketAddr>,
+    /// The failed members among the addresses. All others are seeds.
+    failed: Vec<FailedMember>,
     in_flight: usize,
     /// Maximum concurrent contacts.
     concurrency: usize,
@@ -92,6 +95,18 @@ impl Joins {
             shared.effects.timers.schedule(now + WIDEN_AFTER, Timer::JoinWiden(id));
         }
         self.by_id.insert(id, join);
+    }
+
+    /// Marks some addresses of a join as those of failed members.
+    pub(crate) fn set_failed(&mut self, id: u64, failed: Vec<FailedMember>) {
+        if let Some(join) = self.by_id.get_mut(&id) {
+            join.failed = failed;
+        }
+    }
+
+    /// Returns the failed member that a join expects at `addr`, or `None` for a seed.
+    pub(crate) fn failed_at(&self, id: u64, addr: SocketAddr) -> Option<FailedMember> {
+        self.by_id.get(&id)?.failed.iter().find(|failed| failed.to.addr == addr).cloned()
     }
 
     /// Returns the seeds to contact now. Ends the join when none are left or in flight.

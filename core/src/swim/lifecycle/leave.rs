@@ -5,10 +5,10 @@
 //!
 //! Source: memberlist v0.6.0, memberlist.go, `Leave`.
 
-use std::net::SocketAddr;
 use std::time::Instant;
 
 use crate::swim::api::Output;
+use crate::swim::members::destination::Destination;
 use crate::swim::shared::Shared;
 use crate::swim::timers::Timer;
 use crate::wire::message::Message;
@@ -51,7 +51,7 @@ impl Leave {
 
     /// Sends the leave message directly to a peer whose join exchange was in flight when this node left. The peer may
     /// have added this node even if its response never arrived, and other members may not know the peer.
-    pub(crate) fn send_leave_to(self, to: SocketAddr, shared: &mut Shared) {
+    pub(crate) fn send_leave_to(self, to: Destination, shared: &mut Shared) {
         if self != Self::No
             && let Some(leave_message) = shared.leave_message()
         {

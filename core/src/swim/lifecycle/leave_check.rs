@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use rand::seq::{IndexedRandom, IteratorRandom};
 
 use crate::swim::api::Output;
+use crate::swim::members::destination::Destination;
 use crate::swim::members::member::Member;
 use crate::swim::shared::Shared;
 use crate::swim::timers::Timer;
@@ -146,8 +147,8 @@ impl LeaveCheck {
         check.informed.extend(check.deliveries.remove(&to).filter(|_| has_succeeded));
     }
 
-    /// Ends the check if its result is known. Otherwise returns the address for a push/pull, if one is due.
-    pub(crate) fn advance(&mut self, now: Instant, shared: &mut Shared) -> Option<SocketAddr> {
+    /// Ends the check if its result is known. Otherwise returns the member for a push/pull, if one is due.
+    pub(crate) fn advance(&mut self, now: Instant, shared: &mut Shared) -> Option<Destination> {
         let check = self.0.as_mut()?;
         let staying = check.staying(shared);
         let result = if staying.is_empty() { check.result_as_last(shared) } else { check.result(&staying) };
@@ -211,7 +212,7 @@ impl Check {
     }
 
     /// Picks a member for a push/pull. A round starts only one, unless its recipient leaves too.
-    fn next_delivery(&mut self, staying: &[Arc<Member>], shared: &mut Shared) -> Option<SocketAddr> {
+    fn next_delivery(&mut self, staying: &[Arc<Member>], shared: &mut Shared) -> Option<Destination> {
         let has_recipient = staying.iter().any(|member| self.recipient.as_ref() == Some(&member.name));
         if has_recipient || self.is_delivered(staying) || self.deliveries.len() >= MAX_DELIVERIES {
             return None;
@@ -219,9 +220,9 @@ impl Check {
         let is_idle = |member: &Member| member.socket_addr().is_some_and(|to| !self.deliveries.contains_key(&to));
         let candidates = staying.iter().filter(|member| self.reached.contains(&member.name) && is_idle(member));
         let member = candidates.choose(&mut shared.effects.rng)?;
-        let to = member.socket_addr()?;
+        let to = member.destination()?;
         self.recipient = Some(member.name.clone());
-        self.deliveries.insert(to, member.name.clone());
+        self.deliveries.insert(to.addr, member.name.clone());
         Some(to)
     }
 
@@ -231,7 +232,7 @@ impl Check {
 
     /// Sends a ping and the leave message in one packet.
     fn send_ping(&mut self, member: &Member, shared: &mut Shared) {
-        let Some((to, leave_message)) = member.socket_addr().zip(shared.leave_message()) else { return };
+        let Some((to, leave_message)) = member.destination().zip(shared.leave_message()) else { return };
         let ping = Ping { seq_no: self.seq_no(member, shared), node: member.name.clone(), source: shared.source() };
         let parts = [Message::Ping(ping), Message::Dead(leave_message)].map(|message| encode_message(&message));
         shared.send_parts(to, &parts, member.supports_checksums());
@@ -255,8 +256,8 @@ fn notify_other_leavers(now: Instant, shared: &mut Shared) {
             && !shared.is_self(&member.name)
             && now.saturating_duration_since(member.since) < shared.config.leave_timeout
     };
-    let addresses: Vec<_> = shared.members.iter().filter(is_leaving).filter_map(|one| one.socket_addr()).collect();
-    for to in addresses {
+    let leavers: Vec<_> = shared.members.iter().filter(is_leaving).filter_map(|one| one.destination()).collect();
+    for to in leavers {
         shared.send(to, &leave_message);
     }
 }

@@ -4,8 +4,8 @@
 //! of a cluster would never merge once a partition had lasted long enough for them to forget each other. memberlist has
 //! no such mechanism (hashicorp/memberlist#222). Serf has one for failed members (serf v0.10.2, serf.go, `reconnect`).
 //!
-//! A failed member's address may be reused. It is given up once a live member has it, or once the program there keeps
-//! closing the connection, as a cluster with another label does. That cluster would report each attempt as a problem.
+//! A failed member's address may be reused, so the member must first respond to a ping with its name and tag. It is
+//! given up once a live member has its address, or once the program there keeps closing the connection.
 //! A proxy in front of an unreachable member closes connections too. A node that is missing all its seeds therefore
 //! keeps trying, because the other side of a partition cannot find it through them.
 
@@ -18,6 +18,7 @@ use rand::seq::IndexedRandom;
 
 use crate::backoff::Backoff;
 use crate::swim::config::JOIN_CONCURRENCY;
+use crate::swim::members::destination::Destination;
 use crate::swim::members::member::Member;
 use crate::swim::push_pull::contact::{Contact, ContactErrorKind};
 use crate::swim::shared::Shared;
@@ -53,9 +54,16 @@ pub(crate) struct Rejoin {
 #[derive(Debug)]
 struct Failed {
     since: Instant,
-    addr: SocketAddr,
+    to: Destination,
     /// The number of attempts in a row in which the connection was closed without a response.
     rejections: u32,
+}
+
+/// A failed member, whose address may belong to another process by now.
+#[derive(Clone, Debug)]
+pub(crate) struct FailedMember {
+    pub(crate) name: NodeName,
+    pub(crate) to: Destination,
 }
 
 impl Rejoin {
@@ -70,7 +78,14 @@ impl Rejoin {
 
     /// Returns the addresses of the seeds and the failed members.
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
-        self.seeds.iter().copied().chain(self.failed.values().map(|failed| failed.addr)).collect()
+        self.seeds.iter().copied().chain(self.failed.values().map(|failed| failed.to.addr)).collect()
+    }
+
+    /// Returns the member that failed last at `addr`, unless that is a seed's address.
+    pub(crate) fn failed_at(&self, addr: SocketAddr) -> Option<FailedMember> {
+        let there = self.failed.iter().filter(|(_, failed)| failed.to.addr == addr);
+        let (name, failed) = there.max_by_key(|(_, failed)| failed.since).filter(|_| !self.seeds.contains(&addr))?;
+        Some(FailedMember { name: name.clone(), to: failed.to })
     }
 
     pub(crate) fn set_seeds(&mut self, now: Instant, mut seeds: Vec<SocketAddr>, shared: &mut Shared) {
@@ -84,8 +99,8 @@ impl Rejoin {
 
     /// Records that a member failed at time `at`.
     pub(crate) fn member_failed(&mut self, at: Instant, member: &Member) {
-        let Some(addr) = member.socket_addr() else { return };
-        self.failed.insert(member.name.clone(), Failed { since: at, addr, rejections: 0 });
+        let Some(to) = member.destination() else { return };
+        self.failed.insert(member.name.clone(), Failed { since: at, to, rejections: 0 });
         if self.failed.len() > MAX_FAILED
             && let Some(oldest) =
                 self.failed.iter().min_by_key(|(_, failed)| failed.since).map(|(name, _)| name.clone())
@@ -102,7 +117,7 @@ impl Rejoin {
     /// Records the outcome of contacting an address.
     pub(crate) fn contacted(&mut self, to: SocketAddr, contact: &Contact) {
         let is_rejected = matches!(contact, Contact::Failed(error) if error.kind == ContactErrorKind::Closed);
-        for failed in self.failed.values_mut().filter(|failed| failed.addr == to) {
+        for failed in self.failed.values_mut().filter(|failed| failed.to.addr == to) {
             failed.rejections = if is_rejected { failed.rejections.saturating_add(1) } else { 0 };
         }
     }
@@ -128,11 +143,11 @@ impl Rejoin {
         let live: BTreeSet<SocketAddr> =
             shared.members.iter().filter(|m| m.is_live()).filter_map(|member| member.socket_addr()).collect();
         let missing = |addr: &SocketAddr| *addr != shared.local.addr && !live.contains(addr);
-        self.failed.retain(|_, failed| now < failed.since + FAILED_RETENTION && missing(&failed.addr));
+        self.failed.retain(|_, failed| now < failed.since + FAILED_RETENTION && missing(&failed.to.addr));
         let seeds: Vec<SocketAddr> = self.seeds.iter().copied().filter(missing).collect();
         let misses_all_seeds = !seeds.is_empty() && seeds == self.seeds;
         self.failed.retain(|_, failed| failed.rejections < MAX_REJECTIONS || misses_all_seeds);
-        let failed: Vec<SocketAddr> = self.failed.values().map(|failed| failed.addr).collect();
+        let failed: Vec<SocketAddr> = self.failed.values().map(|failed| failed.to.addr).collect();
         let mut targets = if shared.has_live_peers() {
             self.pick_targets(now, &seeds, &failed, shared)
         } else {

@@ -5,8 +5,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::destination::Destination;
 use super::place::Place;
-use super::trailer::{ANNOUNCEMENTS, COMPACT, OBSERVER, OWN_TYPES, application, has_entry};
+use super::trailer::{ANNOUNCEMENTS, COMPACT, OBSERVER, OWN_TYPES, application, has_entry, tag_in};
+use crate::wire::ProcessTag;
 use crate::wire::message::{Alive, MemberState, NodeName, PushNode, Vsn, WireIp};
 
 /// A member of the cluster as this node sees it.
@@ -42,6 +44,18 @@ impl Member {
     #[must_use]
     pub fn socket_addr(&self) -> Option<SocketAddr> {
         self.addr.to_ip().map(|ip| SocketAddr::new(ip, self.port))
+    }
+
+    /// Returns the tag that traffic for the member's process must carry, if it announces one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tag(&self) -> Option<ProcessTag> {
+        tag_in(&self.announced)
+    }
+
+    /// Returns the destination of traffic that only this member's process may receive.
+    pub(crate) fn destination(&self) -> Option<Destination> {
+        self.socket_addr().map(|addr| Destination { addr, tag: self.tag() })
     }
 
     /// Returns `true` if the member is alive or suspect.

@@ -13,13 +13,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::durable::Durable;
 use super::place::{MAX_PLACE_LEN, Place};
 use super::removal_window::RemovalWindow;
-use crate::wire::MAX_META;
+use crate::wire::{MAX_META, ProcessTag};
 
 /// Maximum length of the application's metadata, in bytes. It leaves space for the zone prefix and for every trailer
 /// entry except the API address and the ring settings.
 pub const MAX_APPLICATION_META: usize = MAX_META - MAX_PLACE_LEN - RESERVED_LEN - FOOTER_LEN;
 
-/// Space for the entries that peers depend on. They need 39 bytes, and the rest is for future entries.
+/// Space for the entries that peers depend on. They need 45 bytes. With the longest `http.advertise`, that is the
+/// most that a trailer can hold, so further entries displace such an address.
 const RESERVED_LEN: usize = 49;
 
 /// The marker that ends a trailer.
@@ -72,6 +73,9 @@ const KEYLESS_TOMBSTONES: u8 = 14;
 /// The entry type for [`Trailer::announcements`]. It has no value.
 pub(super) const ANNOUNCEMENTS: u8 = 15;
 
+/// The entry type for [`Trailer::tag`].
+const TAG: u8 = 16;
+
 /// A node's report of the stores that it writes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mirroring {
@@ -98,6 +102,8 @@ impl Mirroring {
 /// The Annulus-specific part of a member's metadata. Unknown entries from later versions are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trailer {
+    /// The tag that traffic for this process must carry.
+    pub tag: Option<ProcessTag>,
     /// The address of the node's HTTP API: a URL, or a port on the member's IP address, such as `:8080` for HTTP or
     /// `https:8443` for HTTPS.
     pub api: Option<String>,
@@ -139,6 +145,7 @@ impl Trailer {
         for (number, value) in entries(meta, begin) {
             match number {
                 API => trailer.api = std::str::from_utf8(value).ok().map(str::to_owned),
+                TAG => trailer.tag = ProcessTag::read(value),
                 COMPACT => trailer.compact = true,
                 PAGES => trailer.pages = true,
                 MAY_LACK_VALUES => trailer.may_lack_values = true,
@@ -175,8 +182,9 @@ impl Trailer {
         let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8), MIGRATION_RULES];
         let removals = self.removals.map(RemovalWindow::encode).unwrap_or_default();
         let durable = self.durable.map(Durable::encode).unwrap_or_default();
-        let all: [(u8, &[u8], bool); 14] = [
+        let all: [(u8, &[u8], bool); 15] = [
             (PREFIX_LEN, &front_len, has_front),
+            (TAG, self.tag.as_ref().map(ProcessTag::as_bytes).unwrap_or_default(), self.tag.is_some()),
             (OWN_TYPES, &[], self.own_types && !self.observer),
             (OBSERVER, &[], self.observer),
             (COMPACT, &[], self.compact),
@@ -216,6 +224,12 @@ impl Trailer {
 /// nothing.
 pub(super) fn has_entry(meta: &[u8], types: &[u8]) -> bool {
     begin(meta).is_some_and(|begin| entries(meta, begin).any(|(number, _)| types.contains(&number)))
+}
+
+/// Returns the process tag in the metadata. Unlike [`Trailer::of`], it copies nothing.
+pub(crate) fn tag_in(meta: &[u8]) -> Option<ProcessTag> {
+    let (_, value) = entries(meta, begin(meta)?).find(|(number, _)| *number == TAG)?;
+    ProcessTag::read(value)
 }
 
 /// Returns the application's part of the announced metadata.
@@ -335,6 +349,7 @@ mod tests {
     fn all_required() -> Trailer {
         let zone = "z".repeat(MAX_ZONE_LEN);
         Trailer {
+            tag: ProcessTag::read(&[0x81, 2, 3, 4]),
             api: None,
             compact: true,
             own_types: true,
@@ -353,10 +368,18 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_application_metadata_leaves_ten_bytes_beside_the_required_entries() {
+    fn the_longest_application_metadata_leaves_four_bytes_beside_the_required_entries() {
         let meta = all_required().around(&Bytes::from_static(&[7; MAX_APPLICATION_META]));
         assert_eq!(Trailer::of(&meta), Some(all_required()));
-        assert_eq!(MAX_META - meta.len(), 10);
+        assert_eq!(MAX_META - meta.len(), 4);
+    }
+
+    #[test]
+    fn the_longest_advertised_url_fits_beside_the_required_entries() {
+        let trailer = Trailer { api: Some(format!("https://{}", "x".repeat(200))), ..all_required() };
+        let meta = trailer.around(&Bytes::new());
+        assert_eq!(tag_in(&meta), trailer.tag);
+        assert_eq!(Trailer::of(&meta), Some(trailer));
     }
 
     #[test]

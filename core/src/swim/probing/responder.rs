@@ -14,6 +14,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use crate::swim::lifecycle::fast_rejoin::ack_payload;
+use crate::swim::members::destination::Destination;
 use crate::swim::shared::Shared;
 use crate::swim::timers::Timer;
 use crate::wire::message::{Ack, IndirectPing, Message, Nack, Ping, Source, StreamMessage};
@@ -31,7 +32,7 @@ pub(crate) struct Responder {
 /// A ping sent on behalf of another member.
 #[derive(Debug)]
 struct RelayedPing {
-    requester: SocketAddr,
+    requester: Destination,
     /// The requester's sequence number.
     seq_no: u32,
 }
@@ -51,8 +52,8 @@ impl Responder {
         let ack = Message::Ack(Ack { seq_no: ping.seq_no, payload: ack_payload(ping, shared) });
         // Piggyback broadcasts only for members, so that forged pings cannot use up their transmissions.
         let member = ping.source.as_ref().and_then(|source| shared.members.get(&source.node));
-        match member.filter(|member| member.socket_addr() == Some(to)).cloned() {
-            Some(member) => shared.send_with_piggyback(to, &member, &ack),
+        match member.filter(|member| member.socket_addr() == Some(to.addr)).cloned() {
+            Some(member) => shared.send_with_piggyback(&member, &ack),
             None => shared.send(to, &ack),
         }
     }
@@ -81,14 +82,15 @@ impl Responder {
         let port = if request.port == 0 { shared.local.addr.port() } else { request.port };
         let target = SocketAddr::new(ip, port);
         let requester = reply_address(from, request.source.as_ref(), shared);
-        if shared.members.get(&request.node).and_then(|member| member.socket_addr()) != Some(target) {
+        let member = shared.members.get(&request.node).and_then(|member| member.destination());
+        let Some(target) = member.filter(|member| member.addr == target) else {
             shared.effects.stats.refuse_message("indirect_ping_to_stranger");
             // Send the nack immediately. Without it, the requester would conclude that it is slow itself.
             if request.nack {
                 shared.send(requester, &Message::Nack(Nack { seq_no: request.seq_no }));
             }
             return;
-        }
+        };
         if self.relays.len() >= MAX_RELAYS {
             return shared.effects.stats.refuse_message("too_many_relayed_pings");
         }
@@ -127,11 +129,11 @@ impl Responder {
 
 /// Returns the address to reply to. The ping's own reply address is used only if it has the sender's IP or belongs to
 /// the member that the ping names as its source. Otherwise the reply goes to the sender.
-fn reply_address(from: SocketAddr, source: Option<&Source>, shared: &Shared) -> SocketAddr {
+pub(crate) fn reply_address(from: SocketAddr, source: Option<&Source>, shared: &Shared) -> Destination {
     let Some((source, named)) = source.and_then(|source| Some((source, source.socket_addr()?))) else {
-        return from;
+        return Destination::any_at(from);
     };
     let of_sender = named.ip().to_canonical() == from.ip().to_canonical();
     let of_member = || shared.members.get(&source.node).and_then(|member| member.socket_addr()) == Some(named);
-    if of_sender || of_member() { named } else { from }
+    Destination::any_at(if of_sender || of_member() { named } else { from })
 }

@@ -48,7 +48,8 @@ impl PathCheck {
         if !counts || shared.is_leaving {
             return;
         }
-        let member = shared.members.iter().find(|member| member.is_live() && member.socket_addr() == Some(dialed.to));
+        let member =
+            shared.members.iter().find(|member| member.is_live() && member.socket_addr() == Some(dialed.to.addr));
         let Some(member) = member.cloned() else { return };
         let seq_no = shared.effects.next_seq_no();
         self.pings.extend(shared.stream_ping(&member, seq_no, shared.config.probe_timeout.saturating_mul(2)));

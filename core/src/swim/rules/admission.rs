@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use super::claims::Claims;
 use super::rate_limits::{NewNameLimiter, ReportLimiter};
 use crate::swim::api::{MemberEvent, Output};
+use crate::swim::members::destination::Destination;
 use crate::swim::members::member::{Member, is_compatible};
 use crate::swim::shared::Shared;
 use crate::wire::MAX_META;
@@ -115,7 +116,8 @@ impl Announcements {
         if self.conflicts.is_due(now, &alive.node) {
             if shared.is_self(&alive.node) {
                 let ip = alive.addr.to_ip().filter(|ip| undialable(*ip, alive.port).is_none());
-                shared.reported_twin = ip.map(|ip| SocketAddr::new(ip, alive.port));
+                shared.reported_twin =
+                    ip.map(|ip| Destination::announced(SocketAddr::new(ip, alive.port), &alive.meta));
             }
             shared.effects.event(MemberEvent::Conflict { existing: Arc::clone(known), other: alive.clone() });
         }

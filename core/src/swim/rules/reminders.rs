@@ -25,7 +25,7 @@ impl Reminders {
         if self.sent.get(&member.name).is_some_and(|last| now.saturating_duration_since(*last) < every) {
             return;
         }
-        let Some(to) = member.socket_addr() else { return };
+        let Some(to) = member.destination() else { return };
         if self.sent.len() >= shared.members.len() && !self.sent.contains_key(&member.name) {
             // Drop the entries of former members.
             self.sent.retain(|name, _| shared.members.get(name).is_some());

@@ -39,6 +39,7 @@ fn layer(layer: &Layer) -> Value {
             };
             json!({ "layer": "grafana", "carries": carries, "from": from, "bytes": len })
         }
+        Layer::Tag(tag) => json!({ "layer": "tag", "process": tag.to_string() }),
         Layer::Label(label) => {
             let text = label.as_bytes().escape_ascii().to_string();
             json!({ "layer": "label", "label": text, "hex": hex(label.as_bytes()) })
