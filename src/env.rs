@@ -11,6 +11,7 @@
 mod blocking_reader;
 #[cfg(feature = "durable")]
 pub(crate) mod device;
+mod memory;
 #[cfg(all(feature = "routing", feature = "testing"))]
 pub(crate) mod service_network;
 mod worker;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use annulus_core::clock::Now;
+use annulus_core::kv::gossip::Memory;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -145,6 +147,11 @@ impl Env {
             None => Some(read_clock(rustix::time::ClockId::MonotonicCoarse)),
             _ => None,
         }
+    }
+
+    /// Returns the process's memory under each of its limits. A simulation has no limits.
+    pub(crate) fn memory(&self) -> Vec<Memory> {
+        if self.0.is_none() { memory::measure() } else { Vec::new() }
     }
 
     /// Runs an application future on the blocking thread pool, so that it cannot stall the node. In a simulation, the

@@ -67,7 +67,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
                     CORE,
                 ],
             ),
-            ("env", &["clock"]),
+            ("env", &["kv", "clock"]),
             ("histogram", &[]),
             ("internal", &["actors", "config", "env", "http", "node", "readers", "stores", "transport"]),
             ("manual", &[]),

@@ -6,5 +6,6 @@ pub(crate) mod config_validation;
 pub(crate) mod consul_environment;
 mod disks;
 mod log;
+mod memory_limit;
 pub(crate) mod process_environment;
 pub(crate) mod settings;

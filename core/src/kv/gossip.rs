@@ -31,6 +31,7 @@
 //! ```
 
 pub mod durability;
+mod memory;
 mod merge;
 mod message;
 mod repair;
@@ -41,6 +42,8 @@ pub mod transfer;
 use std::sync::Arc;
 use std::time::Instant;
 
+pub use self::memory::Memory;
+use self::memory::MemoryGuard;
 use self::merge::combine;
 use self::merge::commit::Committed;
 pub use self::merge::recreation::MergingPeers;
@@ -84,6 +87,7 @@ pub struct GossipStore {
     /// Whether keys are being read from the disk. Comparisons would find only those keys, at a high cost.
     is_loading: bool,
     repetition: Repetition,
+    memory: MemoryGuard,
 }
 
 impl GossipStore {
@@ -114,6 +118,7 @@ impl GossipStore {
             merging_peers: MergingPeers::None,
             is_loading: false,
             repetition: Repetition::default(),
+            memory: MemoryGuard::default(),
         };
         store.contents.lock().entries.clear_digests();
         let known: Vec<_> =

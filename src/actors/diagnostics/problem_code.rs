@@ -334,7 +334,8 @@ problem_codes! {
         explanation: "The node's gossip store has reached `memberlist.max_keys` or `memberlist.max_bytes`, or one \
             value would exceed 16 MiB. The node ignores further keys from peers, and rejects local writes that need \
             more space. Rings are accepted even beyond `max_bytes`. The problem clears 90 seconds after the node last \
-            dropped data.",
+            dropped data. With the subject `memory`, the process uses three quarters of its memory limit. The node \
+            then rejects local writes that need more space, but still takes its peers' keys.",
         remedy: "Delete unused keys, or raise the limits on all nodes.",
     }
     HandOverFailed = "hand_over_failed" {

@@ -38,6 +38,11 @@ pub(super) fn store_full(events: &EventHub, key: &str, reason: &str) {
     events.raise_for(STORE_FULL_TTL, ProblemCode::GossipStoreFull, "", Severity::Warning, text);
 }
 
+/// Reports that local writes are refused for lack of memory. The subject shows that no data was dropped.
+pub(super) fn memory_scarce(events: &EventHub, reason: String) {
+    events.raise_for(STORE_FULL_TTL, ProblemCode::GossipStoreFull, "memory", Severity::Warning, reason);
+}
+
 /// Reports that a key's timestamp is in the future.
 pub(super) fn future_timestamp(events: &EventHub, config: &GossipConfig, key: &str, ahead: Duration) {
     let ahead = humantime::format_duration(Duration::from_secs(ahead.as_secs()));

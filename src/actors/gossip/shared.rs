@@ -153,6 +153,9 @@ impl GossipShared {
         if self.unsent.swap(false, Ordering::Relaxed) {
             store.rebroadcast_unsent(now);
         }
+        if let Some(reason) = store.check_memory(|| self.env.memory()) {
+            report::memory_scarce(&self.events, reason);
+        }
         let outcome = operation(&mut store, now);
         Written { outcome, sending: self.publish(&mut store), expires: store.next_deadline() != deadline }
     }

@@ -89,7 +89,9 @@ impl Stores {
         }
         let problems = self.node.problems();
         let has = |code: ProblemCode| problems.iter().any(|problem| problem.code == code.as_str());
-        if has(ProblemCode::GossipStoreFull) {
+        let mut full = problems.iter().filter(|problem| problem.code == ProblemCode::GossipStoreFull.as_str());
+        // With a subject, the node has only refused writes, and has dropped nothing.
+        if full.any(|problem| problem.subject.is_empty()) {
             return Err(unchecked("it has the problem gossip_store_full"));
         }
         if let Some(refusal) = &reviewed.refusal {

@@ -187,10 +187,12 @@ pub(crate) struct Origin {
     pub(crate) is_quiet: bool,
     /// Whether the change needs neither admission nor room, because it is from this node's disk.
     pub(crate) is_trusted: bool,
+    /// The size that all values may have after this change, if it is lower than the store's limit.
+    pub(crate) ceiling: Option<usize>,
 }
 
 impl Origin {
-    pub(crate) const PEER: Self = Self { is_local: false, is_quiet: false, is_trusted: false };
+    pub(crate) const PEER: Self = Self { is_local: false, is_quiet: false, is_trusted: false, ceiling: None };
     pub(crate) const LOCAL: Self = Self { is_local: true, ..Self::PEER };
 
     pub(crate) const fn quiet(self) -> Self {

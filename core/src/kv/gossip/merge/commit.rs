@@ -269,6 +269,7 @@ impl GossipStore {
         let has_reserve = codec.is_apart();
         let max_keys = if has_reserve { self.config.max_keys_with_reserve() } else { self.config.max_keys };
         let max_bytes = if has_reserve { self.config.max_bytes_with_reserve() } else { self.config.max_bytes };
+        let max_bytes = origin.ceiling.unwrap_or(max_bytes);
         if known.is_none() && !self.limit_keys(now, max_keys.saturating_add(extra.keys).checked_sub(1)?) {
             return None;
         }

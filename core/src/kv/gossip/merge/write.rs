@@ -87,9 +87,13 @@ impl GossipStore {
         let merged =
             merged.and_then(|merged| merged.without_expired(stored.as_ref().map(|stored| &stored.value), expired));
         let Some(merged) = merged else { return Ok(None) };
-        let committed = self
-            .commit(now, key, next, merged, None, Origin::LOCAL)
-            .map_err(|error| error.into_store_error(key, &self.config))?;
+        let ceiling =
+            self.memory.ceiling.filter(|ceiling| rules.holds_values() && ceiling.bytes < self.config.max_bytes);
+        let origin = Origin { ceiling: ceiling.map(|ceiling| ceiling.bytes), ..Origin::LOCAL };
+        let committed = self.commit(now, key, next, merged, None, origin).map_err(|error| match (error, ceiling) {
+            (CommitError::Exceeds(Limit::Bytes), Some(ceiling)) => refused(key.to_owned(), ceiling.reason()),
+            (error, _) => error.into_store_error(key, &self.config),
+        })?;
         if stored.is_none_or(|stored| stored.liveness.deleted) {
             self.settle_keyless(now, key);
         }
@@ -115,9 +119,11 @@ impl CommitError {
             Self::Unreadable(error) => StoreError::of_write_check(&key, &error),
             Self::Panicked(source) => StoreError::Panicked { key, source },
             Self::Exceeds(Limit::Value { size }) => StoreError::TooLarge { store, key, size, limit: MAX_VALUE_LEN },
-            Self::Exceeds(limit) => {
-                StoreError::Refused { store, operation: "the write", key, reason: limit.reason(config) }
-            }
+            Self::Exceeds(limit) => refused(key, limit.reason(config)),
         }
     }
+}
+
+const fn refused(key: String, reason: String) -> StoreError {
+    StoreError::Refused { store: StoreName::MEMBERLIST, operation: "the write", key, reason }
 }
