@@ -32,6 +32,7 @@
 // | `load/layer.rs` | one source of values, checked against the table of keys |
 // | `load.rs`, `validate.rs` | merging layers into a `Config`, and checking combinations |
 // | `choices.rs` | settings that count as a decision if they are written with their default |
+// | `development.rs` | the definition of development mode |
 // | `load/erased.rs` | protective settings that an empty value has erased |
 // | `masking.rs` | hiding of secrets inside addresses and mistyped input |
 // | `validate/duplicates.rs` | checks for keys, files and ports that are used twice |
@@ -62,6 +63,7 @@ mod builder;
 mod choices;
 pub(crate) mod consul_environment;
 pub(crate) mod consul_key;
+mod development;
 pub(crate) mod dskit;
 mod error;
 pub(crate) mod interfaces;
@@ -135,6 +137,8 @@ section! {
         source_warnings: load::SourceWarnings,
         /// The settings that the user has decided, even if they have their default.
         choices: choices::Choices,
+        /// Whether the node was started with a transport in place of its sockets.
+        has_simulated_network: bool,
     }
 }
 

@@ -35,6 +35,7 @@ pub struct NodeBuilder {
     memory: Option<Memory>,
     backends: Vec<(String, SharedBackend)>,
     transport: Option<Arc<dyn Transport>>,
+    is_like_production: bool,
     meta: Bytes,
     delegate_versions: [u8; 3],
     dns_server: Option<SocketAddr>,
@@ -52,6 +53,7 @@ impl NodeBuilder {
             memory: None,
             backends: Vec::new(),
             transport: None,
+            is_like_production: false,
             meta: Bytes::new(),
             delegate_versions: [0; 3],
             dns_server: None,
@@ -96,10 +98,17 @@ impl NodeBuilder {
     }
 
     /// Replaces the UDP and TCP sockets with another transport, such as an endpoint of a
-    /// [`MemoryNetwork`](crate::transport::MemoryNetwork).
+    /// [`MemoryNetwork`](crate::transport::MemoryNetwork). The node is then in development mode.
     #[doc(hidden)]
     pub fn transport(mut self, transport: Arc<dyn Transport>) -> Self {
         self.transport = Some(transport);
+        self
+    }
+
+    /// Keeps a node on a simulated network out of development mode. This is for Annulus's own tests, and may change.
+    #[doc(hidden)]
+    pub fn like_production(mut self) -> Self {
+        self.is_like_production = true;
         self
     }
 
@@ -340,6 +349,7 @@ impl NodeBuilder {
         // Apply Consul's environment variables here too. The loader normally does that, but a configuration that was
         // built in code or nested in another one has bypassed the loader.
         crate::config::consul_environment::apply(&mut self.config.kv, |name| std::env::var_os(name))?;
+        self.config.has_simulated_network = self.transport.is_some() && !self.is_like_production;
         self.config.validate()?;
         let is_joined = |name: &String| self.config.ring(name).is_some_and(|ring| ring.join);
         if let Some(name) = self.instance_options.hand_overs.keys().find(|name| !is_joined(name)) {

@@ -50,7 +50,7 @@ pub(crate) fn literal(host: &str) -> Option<IpAddr> {
 }
 
 /// Returns `true` if the host is a loopback address or name.
-fn is_loopback(host: &str) -> bool {
+pub(in crate::config) fn is_loopback(host: &str) -> bool {
     let name = host.trim_end_matches('.').to_ascii_lowercase();
     literal(host).is_some_and(|ip| ip.to_canonical().is_loopback())
         || ["localhost", "localhost.localdomain", "ip6-localhost", "ip6-loopback"].contains(&name.as_str())
