@@ -13,6 +13,7 @@ mod lease_moves;
 mod leases;
 mod leaves;
 mod messages;
+mod minority;
 mod mixed_balancing;
 mod namespaces;
 mod owners;

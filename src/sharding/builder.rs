@@ -43,7 +43,8 @@ pub struct ShardingBuilder {
     weight: u32,
     leases: Option<(LeaseStore, Duration)>,
     handoff_timeout: Duration,
-    stop_in_minority: bool,
+    /// `None` stops only a table without leases.
+    stop_in_minority: Option<bool>,
     balance_by_load: bool,
     limits: WaitLimits,
     stuck: StuckPolicy,
@@ -63,7 +64,7 @@ impl ShardingBuilder {
             weight: 1,
             leases: None,
             handoff_timeout: Duration::from_secs(30),
-            stop_in_minority: false,
+            stop_in_minority: None,
             balance_by_load: false,
             limits: WaitLimits { time: Duration::from_secs(10), count: 10_000 },
             stuck: StuckPolicy::DEFAULT,
@@ -106,11 +107,22 @@ impl ShardingBuilder {
         Self { handoff_timeout, ..self }
     }
 
-    /// Stops this node's shards while it sees fewer than half of the last stable membership. This shortens the time
-    /// with two owners during a partition, but also stops the survivors if most instances crash at once. Without
-    /// leases, the node also starts a shard only if half of that membership agrees.
+    /// Stops this node's shards while it sees fewer than half of the last stable membership. This is the default for a
+    /// table without leases, where the node also starts a shard only if half of that membership agrees.
+    ///
+    /// If most instances crash at once, the survivors stop too. They resume when enough instances have started, under
+    /// any names, or when the dead ones are [forgotten](RingHandle::forget).
     pub fn stop_in_minority(self) -> Self {
-        Self { stop_in_minority: true, ..self }
+        Self { stop_in_minority: Some(true), ..self }
+    }
+
+    /// Keeps running shards while this node sees fewer than half of the last stable membership. This is the default for
+    /// a table with leases.
+    ///
+    /// Without leases, an isolated node then starts all shards without their state, beside the majority's runs. Its
+    /// changes are lost when the network heals. Use this only if two owners do no harm, as in a cache.
+    pub fn run_in_minority(self) -> Self {
+        Self { stop_in_minority: Some(false), ..self }
     }
 
     /// Sets how long a request waits for a shard in transit. Default: 10 s. Requests fail during a planned move if
@@ -224,6 +236,7 @@ impl ShardingBuilder {
         let node = &registry.config.node;
         let config = Config {
             name: self.name.clone(),
+            ring: ring.name.clone(),
             shards: self.shards,
             own: Peer::new(node.id.as_str(), node.address.as_str()),
             incarnation: registry.env.rng().random(),
@@ -233,7 +246,7 @@ impl ShardingBuilder {
             epoch_base: registry.config.kv.lease_epoch_base,
             handoff_timeout: self.handoff_timeout,
             max_wait: self.limits.time,
-            stop_in_minority: self.stop_in_minority,
+            stop_in_minority: self.stop_in_minority.unwrap_or(lease.is_none()),
             stop_before_lapse: false,
             stuck: self.stuck,
             message_port: None,

@@ -114,15 +114,17 @@ mod slow {
     #[test]
     fn isolated_owners_do_not_replace_the_runs_of_the_majority() {
         for seed in seeds(0..repetitions(1, 100)) {
-            let takeovers = isolate::<3>(seed, 1, |table| table) + isolate::<5>(seed, 2, |table| table);
+            let runs = ShardingBuilder::run_in_minority;
+            let takeovers = isolate::<3>(seed, 1, runs) + isolate::<5>(seed, 2, runs);
             assert!(seed != 0 || takeovers > 0, "no shard ran twice");
         }
     }
 
     #[test]
-    fn with_stop_in_minority_an_isolated_owner_takes_nothing_over() {
+    fn by_default_an_isolated_owner_takes_nothing_over() {
         for seed in seeds(0..repetitions(3, 100)) {
-            assert_eq!(isolate::<6>(seed, 1, ShardingBuilder::stop_in_minority), 0);
+            assert_eq!(isolate::<3>(seed, 1, |table| table), 0);
+            assert_eq!(isolate::<6>(seed, 1, |table| table), 0);
         }
     }
 

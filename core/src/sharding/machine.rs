@@ -93,6 +93,8 @@ const SHORTEST_PAUSE: Duration = Duration::from_secs(2);
 pub struct Config {
     /// The table's name.
     pub name: String,
+    /// The name of the table's ring.
+    pub ring: String,
     /// The number of shards.
     pub shards: u32,
     /// This node's instance.
@@ -494,8 +496,20 @@ impl ShardMachine {
         };
     }
 
+    /// Returns the size of this node's side and of the whole membership, if the node is in a minority.
+    fn find_minority(&self) -> Option<(usize, usize)> {
+        let inherited = || self.participants.joined_minority().filter(|_| self.config.stop_in_minority);
+        self.participants.minority(self.now).or_else(inherited).filter(|_| self.takes_part())
+    }
+
+    /// Returns `true` if new participants must not start the shards that this node has stopped in a minority.
+    fn warns_newcomers(&self) -> bool {
+        let has_stopped = self.minority && self.config.stop_in_minority && self.leases.is_none();
+        has_stopped && self.participants.has_met_peers
+    }
+
     fn update_minority(&mut self) {
-        let minority = self.participants.minority(self.now).filter(|_| self.takes_part());
+        let minority = self.find_minority();
         if minority.is_some() != std::mem::replace(&mut self.minority, minority.is_some()) {
             let began = |(live, stable)| ShardingEvent::Minority { live, stable };
             self.outputs.push_back(Output::Event(minority.map_or(ShardingEvent::MinorityEnded, began)));

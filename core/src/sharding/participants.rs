@@ -221,6 +221,17 @@ impl Participants {
         (2 * live < stable).then_some((live, stable))
     }
 
+    /// Like [`Participants::minority`], for a new node that has joined a minority. It has no stable membership of its
+    /// own, so it relies on its peers, and counts the claims on the board.
+    pub(super) fn joined_minority(&self) -> Option<(usize, usize)> {
+        if self.has_met_peers || !self.live().any(|member| member.claim.notes.minority) {
+            return None;
+        }
+        let live = self.live().count() + 1;
+        let known = self.members.values().filter(|member| member.gone_since.is_none()).count();
+        Some((live, known.max(live)))
+    }
+
     /// Returns `true` if at least half as many participants agree on the view as the last stable membership had.
     pub(super) fn has_quorum(&self) -> bool {
         self.has_half(|member| member.disagrees_since.is_none())

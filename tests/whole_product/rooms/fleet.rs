@@ -47,7 +47,7 @@ impl Fleet {
         let mut rng = StdRng::seed_from_u64(seed);
         let owners = sizes[rng.random_range(0..sizes.len())];
         let has_leases = seed % 2 == 1;
-        let stops_in_minority = rng.random_bool(0.3);
+        let stops_in_minority = rng.random_bool(if has_leases { 0.3 } else { 0.7 });
         let store = Freezable::default();
         let stores: Vec<_> = (0..=owners).map(|_| store.client()).collect();
 
@@ -63,9 +63,7 @@ impl Fleet {
                 if has_leases {
                     table = table.leases(stores[number].clone(), 10 * SECOND);
                 }
-                if stops_in_minority {
-                    table = table.stop_in_minority();
-                }
+                table = if stops_in_minority { table.stop_in_minority() } else { table.run_in_minority() };
                 if world.lock().balances_on(number) {
                     table = table.balance_by_load();
                 }

@@ -67,6 +67,7 @@ const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
     |notes| &mut notes.catching_up,
     |notes| &mut notes.caught_up,
     |notes| &mut notes.balance.enabled,
+    |notes| &mut notes.minority,
 ];
 
 /// Facts about a participant. A field that the numbers lack, as in an old stored claim, has its default.
@@ -102,6 +103,8 @@ pub(in crate::sharding) struct Notes {
     pub(in crate::sharding) answers: BTreeSet<u32>,
     /// The participant has lately been out of contact with the majority, which may run the same shards.
     pub(in crate::sharding) isolated: bool,
+    /// The participant has no leases, and runs no shards because it sees a minority of its last stable membership.
+    pub(in crate::sharding) minority: bool,
     pub(in crate::sharding) port: PortNotes,
     pub(in crate::sharding) balance: BalanceNotes,
     pub(in crate::sharding) loans: LoanNotes,

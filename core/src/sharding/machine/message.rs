@@ -135,7 +135,8 @@ pub enum StopReason {
     Handoff(Peer),
     /// The node is leaving and no other instance accepts shards. Save the shard's state.
     Shutdown,
-    /// The node is in a minority and is configured to stop there. The majority may already run the shard.
+    /// The node sees fewer than half of the participants. The majority may already run the shard, so a write that is not
+    /// conditional could overwrite newer state.
     Minority,
     /// The lease lapsed, another instance took the shard over, or the node ended. The shard's task is cancelled at
     /// once. Do not save its state, which may be outdated.

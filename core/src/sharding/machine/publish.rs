@@ -145,6 +145,7 @@ impl ShardMachine {
             caught_up: !self.is_catching_up(),
             failing: self.is_failing(),
             isolated: self.was_isolated(),
+            minority: self.warns_newcomers(),
             port: self.port_notes(),
             balance: self.balance_notes(),
             loans: self.loans.notes(),

@@ -122,10 +122,12 @@ impl ShardMachine {
         if let Some(error) = &self.publisher.error {
             return Some(format!("this node's claim could not be stored, so shards cannot move: {error}"));
         }
-        if let Some((live, stable)) = self.participants.minority(self.now).filter(|_| self.minority) {
+        if let Some((live, stable)) = self.find_minority().filter(|_| self.minority) {
+            let effect = if self.config.stop_in_minority { ", so it runs no shards" } else { "" };
+            let ring = &self.config.ring;
             return Some(format!(
-                "this node sees only {live} of {stable} participants. Check its network, or forget the instances that \
-                 will not return"
+                "this node sees only {live} of {stable} participants{effect}. Check its network, or start the missing \
+                 instances. If they have stopped for good, run `annulus ring forget {ring} --unhealthy --force`"
             ));
         }
         if self.stage == Stage::Waiting

@@ -180,6 +180,7 @@ impl World {
             rng: StdRng::seed_from_u64(seed),
             config: Config {
                 name: format!("table-{seed}"),
+                ring: "ring".to_owned(),
                 shards: SHARDS,
                 own: Peer::new("", ""),
                 incarnation: 0,
