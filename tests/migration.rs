@@ -23,4 +23,5 @@ mod runtime_file;
 mod single_store_peers;
 mod slow_restore;
 mod stale_mirror;
+mod tombstones;
 mod with_dskit;

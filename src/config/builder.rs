@@ -85,6 +85,15 @@ impl ConfigBuilder {
         self.with(|c| c.kv.set_multi(primary, secondary))
     }
 
+    /// Sets whether a migration keeps removed instances in Consul or etcd as LEFT entries. By default it does, except
+    /// while a gossip member runs another program.
+    pub fn keep_tombstones(self, keep: bool) -> Self {
+        self.with(|c| {
+            c.kv.multi.keep_tombstones = keep;
+            c.choices.insert("kv.multi.keep_tombstones");
+        })
+    }
+
     /// Sets Consul's `host:port`.
     pub fn consul_host(self, host: impl Into<String>) -> Self {
         let host = host.into();

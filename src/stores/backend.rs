@@ -22,6 +22,7 @@ use futures_core::stream::BoxStream;
 pub(crate) use self::guard::{GuardError, Guarded};
 #[cfg(feature = "testing")]
 pub(crate) use self::guard::{describe, panic_message};
+pub(crate) use super::remote::ForeignReaders;
 pub(crate) use super::remote::custom::{StoreOptions, open};
 
 /// An error from a backend. Annulus reports the store as unavailable and assumes that a write may have been applied,

@@ -31,7 +31,6 @@ use annulus_core::kv::StoreKind;
 use annulus_core::rate::Rate;
 
 pub use self::backend::ConsulBackend;
-use super::backend::Consistency;
 use super::remote::Tombstones;
 use super::remote::store::Settings;
 use crate::config::{ConsulConfig, Secret};
@@ -58,10 +57,12 @@ pub struct ConsulOptions {
     /// A file containing the ACL token, used instead of `acl_token` and reloaded when it changes. It must exist when
     /// the store is opened. If it is later missing or empty, the last token stays in use. Default: `None`.
     pub acl_token_file: Option<PathBuf>,
-    /// Whether reads and watches use `?consistent` (the leader confirms its leadership) instead of `?stale` (any server
-    /// responds). Compare-and-swap and a migration's copies and comparisons always read from the leader. Default:
-    /// false.
+    /// Whether reads and watches use `?consistent`, so that the leader confirms its leadership. Otherwise values are
+    /// read from the leader, and rings with `?stale` from any server. Default: false.
     pub consistent_reads: bool,
+    /// Whether values are read and watched with `?stale` too, so that a read can miss a completed write. It does not
+    /// apply to compare-and-swap, to a migration's copies and comparisons, or with `consistent_reads`. Default: false.
+    pub stale_values: bool,
     /// The timeout for one request. A watch's blocking query waits for at most half of it, and at most 10 s. Default:
     /// 20 s.
     pub http_client_timeout: Duration,
@@ -115,6 +116,7 @@ impl Default for ConsulOptions {
             acl_token: Secret::default(),
             acl_token_file: None,
             consistent_reads: false,
+            stale_values: false,
             http_client_timeout: Duration::from_secs(20),
             watch_patience: Duration::from_secs(10),
             watch_rate_limit: 1.0,
@@ -147,6 +149,7 @@ impl From<&ConsulConfig> for ConsulOptions {
             acl_token: config.acl_token.clone(),
             acl_token_file: non_empty(&config.acl_token_file).map(Into::into),
             consistent_reads: config.consistent_reads,
+            stale_values: config.stale_values,
             watch_rate_limit: config.watch_rate_limit,
             watch_burst_size: config.watch_burst_size,
             ..Self::default()
@@ -155,10 +158,6 @@ impl From<&ConsulConfig> for ConsulOptions {
 }
 
 impl ConsulOptions {
-    fn read_consistency(&self) -> Consistency {
-        if self.consistent_reads { Consistency::Linearizable } else { Consistency::Stale }
-    }
-
     /// Returns the request rate limit for one watch, if any.
     fn watch_rate(&self) -> Option<Rate> {
         let rate = Rate { per_second: self.watch_rate_limit, burst: self.watch_burst_size.max(1) };
@@ -169,6 +168,7 @@ impl ConsulOptions {
         Settings {
             name: StoreKind::Consul.into(),
             consistent_reads: self.consistent_reads,
+            stale_values: self.stale_values,
             request_timeout: self.http_client_timeout,
             watch_idle_timeout: self.watch_patience,
             max_attempts: self.max_cas_retries,

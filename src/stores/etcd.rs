@@ -134,6 +134,7 @@ impl EtcdOptions {
         Settings {
             name: StoreKind::Etcd.into(),
             consistent_reads: true,
+            stale_values: false,
             request_timeout: self.request_timeout,
             watch_idle_timeout: self.watch_patience,
             max_attempts: self.max_retries,

@@ -58,6 +58,7 @@ impl Memory {
         let settings = Settings {
             name: StoreKind::InMemory.into(),
             consistent_reads: true,
+            stale_values: false,
             request_timeout: Duration::from_secs(5 * 60),
             watch_idle_timeout: Duration::MAX,
             // There is no server to overload, so conflicts are retried often and at once.

@@ -66,6 +66,15 @@ impl From<Pair> for Versioned {
     }
 }
 
+/// Returns whether `key` holds a ring or another of Annulus's own records, and not an application's value.
+pub(super) fn is_internal(codecs: &Codecs, key: &str) -> bool {
+    codecs.for_key(key).is_some() && Scope::of_key(codecs, key).is_none()
+}
+
+/// Returns whether another program currently reads the store's rings. Such a program counts a tombstone as an unhealthy
+/// instance.
+pub(crate) type ForeignReaders = Arc<dyn Fn() -> bool + Send + Sync>;
+
 /// The policy for writing tombstones.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tombstones {

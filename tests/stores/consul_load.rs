@@ -38,7 +38,7 @@ async fn a_raw_read_has_the_version_of_its_own_key() {
     let json = consul.request("GET", "/v1/kv/key", b"").replace([' ', '\n'], "");
     assert!(json.contains(&format!("\"ModifyIndex\":{}}}", entry.version)), "{} in {json}", entry.version);
     assert_eq!(read(&store, "key").await.get("a"), Some("key"));
-    assert_eq!(requests(&proxy), ["GET /v1/kv/key?raw&stale"; 2]);
+    assert_eq!(requests(&proxy), ["GET /v1/kv/key?raw"; 2]);
 }
 
 #[tokio::test]
@@ -69,7 +69,7 @@ async fn a_raw_response_that_a_proxy_may_have_altered_is_read_again_as_json() {
         assert!(matches!(result, Err(StoreError::Unavailable { .. })), "{headers:?}: {result:?}");
         proxy.set(Fault::None);
         assert_eq!(read(&store, "key").await.get("a"), Some("x"));
-        assert_eq!(requests(&proxy), ["GET /v1/kv/key?raw", "GET /v1/kv/key", "GET /v1/kv/key?stale"], "{headers:?}");
+        assert_eq!(requests(&proxy), ["GET /v1/kv/key?raw", "GET /v1/kv/key", "GET /v1/kv/key"], "{headers:?}");
     }
 
     let proxy = FaultProxy::start(consul.addr()).await;
@@ -130,5 +130,26 @@ async fn a_heartbeat_costs_one_read_and_one_write_and_other_edits_return_the_exa
         let new = store.get("copy").await.unwrap().unwrap().version;
         assert!(old < version && version <= new, "{old} < {version} <= {new}");
         assert_eq!(version == new, changes_zone);
+    }
+}
+
+#[tokio::test]
+async fn values_are_read_and_watched_on_the_leader_and_rings_on_any_server() {
+    use futures_util::StreamExt as _;
+
+    let Some(consul) = Consul::start() else { return };
+    for stale_values in [false, true] {
+        for (key, is_stale) in [("value", stale_values), ("ring", true)] {
+            let proxy = FaultProxy::start(consul.addr()).await;
+            let codecs = codecs();
+            codecs.register_key("ring", Arc::new(RingCodec));
+            let options = ConsulOptions { host: proxy.host(), stale_values, ..ConsulOptions::default() };
+            let store = ConsulStore::new(options, codecs).unwrap();
+            store.get(key).await.unwrap();
+            store.list(key).await.unwrap();
+            store.watch_key(key).next().await.unwrap();
+            let seen = requests(&proxy);
+            assert!(seen.len() >= 3 && seen.iter().all(|one| one.contains("stale") == is_stale), "{key}: {seen:?}");
+        }
     }
 }

@@ -438,7 +438,7 @@ async fn reads_use_the_configured_consistency_but_cas_and_latest_reads_use_the_l
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     for (consistent_reads, parameter) in [(false, "stale"), (true, "consistent")] {
-        let store = open(ConsulOptions { consistent_reads, ..config(proxy.host()) });
+        let store = open(ConsulOptions { consistent_reads, stale_values: true, ..config(proxy.host()) });
         let key = format!("by-{parameter}");
         store.get(&key).await.unwrap();
         store.list(&key).await.unwrap();

@@ -86,7 +86,7 @@ async fn consul_reads_succeed_during_a_short_election_and_fail_during_a_long_one
     assert!(store.get(RING_KEY).await.unwrap().is_some());
 
     proxy.set(leaderless(&consul, 60_000).await);
-    for error in [store.get(RING_KEY).await.unwrap_err(), store.list("").await.unwrap_err()] {
+    for error in [store.get(RING_KEY).await.unwrap_err(), store.list(RING_KEY).await.unwrap_err()] {
         assert!(error.to_string().contains("no leader"), "{error}");
     }
     node.stop().await;

@@ -71,10 +71,7 @@ fn begin(world: &mut World) {
             server.trouble.lossy_to = nodes;
             oracle.history.lost_replies.push(now..NEVER);
         }
-        StaleReads => {
-            server.trouble.replica = Some(server.data.clone());
-            oracle.history.stale_reads.push(now..NEVER);
-        }
+        StaleReads => server.trouble.replica = Some(server.data.clone()),
         Partition => {
             world.fleet.cluster.cut(&nodes, &[(node + 1) % NODES, (node + 2) % NODES]);
             world.faults.gossip_healed = NEVER;
@@ -95,9 +92,8 @@ fn end(world: &mut World, fault: Fault, victim: Option<usize>) {
     history.faults.last_mut().unwrap().end = now + RECOVERY;
     match fault {
         Fault::LostReplies => history.lost_replies.last_mut().unwrap().end = now,
-        Fault::StaleReads => history.stale_reads.last_mut().unwrap().end = now,
         Fault::Partition => world.faults.gossip_healed = now + RECOVERY,
-        Fault::Outage | Fault::Crash => {}
+        Fault::Outage | Fault::StaleReads | Fault::Crash => {}
     }
 }
 

@@ -76,7 +76,6 @@ pub(crate) struct History {
     pub(crate) writes: BTreeMap<String, Vec<Write>>,
     /// The faults in order, each including its recovery.
     pub(crate) faults: Vec<Range<Duration>>,
-    pub(crate) stale_reads: Vec<Range<Duration>>,
     pub(crate) lost_replies: Vec<Range<Duration>>,
     /// The restored store, and the time from its snapshot to the restore.
     pub(crate) restore: Option<(StoreName, Range<Duration>)>,

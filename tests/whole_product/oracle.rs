@@ -24,8 +24,6 @@ enum Exemption {
     /// The change went to the other store, and has not been mirrored yet. Without a fault, a plain change does not
     /// depend on that, but a read can briefly see the write that a removal has crossed.
     NotMirroredYet,
-    /// A lagging replica of the server answered the read.
-    StaleRead,
     /// Two changes were closer together than their nodes' clocks.
     ClockSkew,
     /// The change went to the other store, its queued copy ended with its process, and no gate has run since.
@@ -49,10 +47,9 @@ enum Exemption {
 }
 
 impl Exemption {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 12] = [
         Self::GossipInTransit,
         Self::NotMirroredYet,
-        Self::StaleRead,
         Self::ClockSkew,
         Self::QueueLostInCrash,
         Self::CrashAfterGossipWrite,
@@ -92,10 +89,6 @@ impl Exemption {
                     && (elsewhere || history.has_fault(&transit))
                     && (is_read || !history.are_ordered(key, call, later));
                 (is_unmirrored || is_crossed) && now <= transit.end && unexamined(call.time.end)
-            }
-            Self::StaleRead => {
-                let lags = |stale| overlap(stale, &later.time) && overlap(stale, &transit);
-                is_read && !later.used_gossip() && history.stale_reads.iter().any(lags)
             }
             Self::ClockSkew => {
                 // A change inherits a later timestamp from the one that it replaces.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use annulus_core::kv::{Codecs, StoreError};
 
 use super::error::StartError;
-use super::stores::open_non_gossip_store;
+use super::stores::{StoreSetup, open_non_gossip_store};
 use crate::config::{Config, ConfigError, ConfigReport, StoreKind};
 use crate::env::Env;
 use crate::stores::memory::Memory;
@@ -69,8 +69,7 @@ fn open_store(kind: StoreKind, key: &str, config: &Config, report: &mut ConfigRe
     let mut monitors = Vec::new();
     if let Err(error) = open_non_gossip_store(
         kind.into(),
-        config,
-        &env,
+        &StoreSetup { config, env: &env, members: &Arc::default() },
         &codecs,
         &Memory::default(),
         &Requests::default(),

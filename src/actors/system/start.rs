@@ -24,7 +24,7 @@ use super::partition_rings::{register_partition_rings, start_partition_ring};
 use super::rings::{joined_rings, register_rings, start_ring};
 use super::sharding_setup;
 use super::spawner::Spawner;
-use super::stores::{open_custom_store, open_non_gossip_store};
+use super::stores::{StoreSetup, open_custom_store, open_non_gossip_store};
 use super::tls_setup::GossipTlsSetup;
 use super::{StartOptions, System, address_check, placement_check};
 use crate::actors::config_watcher::{ConfigShared, ConfigWatcher, Followers, RuntimeView};
@@ -102,10 +102,11 @@ impl System {
         let requests = Arc::<Requests>::default();
         let mut others = Vec::new();
         let mut monitors = Vec::new();
+        let setup = StoreSetup { config: &config, env: &env, members: &members };
         for name in config.kv.names().into_iter().filter(|name| *name != StoreKind::Memberlist) {
             let store = RootedStore::open(&config.kv.root, &codecs, |codecs| match extras.backends.get(name) {
-                Some(backend) => open_custom_store(name, backend, &config, &env, codecs),
-                None => open_non_gossip_store(name, &config, &env, codecs, &memory, &requests, &mut monitors),
+                Some(backend) => open_custom_store(name, backend, &setup, codecs),
+                None => open_non_gossip_store(name, &setup, codecs, &memory, &requests, &mut monitors),
             })?;
             others.push((name, ReadOnlyStore::wrap_if(config.node.observer, store)));
         }

@@ -158,8 +158,12 @@ section! {
         /// Fill an empty token, namespace and partition from CONSUL_HTTP_TOKEN_FILE, CONSUL_HTTP_TOKEN,
         /// CONSUL_NAMESPACE and CONSUL_PARTITION, as Mimir, Loki and Tempo do.
         pub use_environment: bool,
-        /// Use consistent reads. They are never stale, but are slower and put all read load on the Consul leader.
+        /// Use consistent reads, for rings too. They are never stale, but are slower and put all read load on the
+        /// Consul leader.
         pub consistent_reads: bool,
+        /// Read and watch values on any Consul server, like rings. This spares the leader, but a read can miss a
+        /// completed write.
+        pub stale_values: bool,
         /// Maximum watch requests per second. Higher values deliver changes sooner but add load on Consul. 0 means no
         /// limit.
         pub watch_rate_limit: f64 = 1.0,
@@ -260,8 +264,8 @@ section! {
         /// on one that hangs. 0s means no timeout.
         #[serde(with = "units::duration")]
         pub mirror_timeout: Duration = Duration::from_secs(2),
-        /// Keep removed instances in Consul or etcd as LEFT entries for left_ingesters_timeout, so that a lagging node
-        /// cannot restore them. Disable it if Mimir, Loki or Tempo read that store.
+        /// Keep removed instances in Consul or etcd as LEFT entries, so that a lagging node cannot restore them. Unless
+        /// written as true, it is off while a gossip member runs another program.
         pub keep_tombstones: bool = true,
         /// Maximum requests per second that this node sends to each server to copy, compare, repair and restore keys.
         /// Lower values spare a busy store, but prolong that work. 0 means no limit.
@@ -378,5 +382,12 @@ impl From<TwoStoresSettings> for TwoStores {
             request_rate,
             custom: [first, second],
         }
+    }
+}
+
+impl crate::config::Config {
+    /// Returns `true` if the user wants tombstones in rings even while a member runs another program.
+    pub(crate) fn insists_on_tombstones(&self) -> bool {
+        self.kv.multi.keep_tombstones && self.choices.contains("kv.multi.keep_tombstones")
     }
 }

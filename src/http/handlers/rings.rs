@@ -110,11 +110,12 @@ pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {
     Ok(json(&Forgotten { forgotten, warning }))
 }
 
-/// Returns a warning if forgetting an instance through this node writes a tombstone to Consul or etcd. Other programs
-/// that read that store would see the tombstone. They need not be gossip members, so the node cannot tell whether there
-/// are any.
+/// Returns a warning if forgetting an instance through this node writes a tombstone to Consul or etcd. The node leaves
+/// tombstones out beside other programs, but cannot detect those that are not gossip members.
 pub(crate) fn tombstone_warning(node: &Node) -> Option<String> {
-    let status = node.migration().filter(|_| node.config().kv.multi.keep_tombstones)?;
+    let config = node.config();
+    let is_suspended = node.members().has_foreign_member() && !config.insists_on_tombstones();
+    let status = node.migration().filter(|_| config.kv.multi.keep_tombstones && !is_suspended)?;
     let mut written = std::iter::once(status.primary).chain(status.mirror_enabled.then_some(status.secondary));
     let store = written.find(|store| matches!(*store, StoreName::CONSUL | StoreName::ETCD))?;
     Some(format!(

@@ -104,6 +104,38 @@ impl ConsulBackend {
         self.times.of(&self.env, operation, request).await
     }
 
+    /// Returns the consistency with which a key or prefix is watched.
+    pub(super) fn watch_consistency(&self, target: &Target) -> Consistency {
+        if self.options.consistent_reads {
+            Consistency::Linearizable
+        } else if self.options.stale_values || self.connections.is_internal(target.name()) {
+            Consistency::Stale
+        } else {
+            Consistency::Leader
+        }
+    }
+
+    fn read_key<'a>(
+        &'a self,
+        key: &'a str,
+        consistency: Consistency,
+        purpose: Purpose,
+    ) -> BackendFuture<'a, Option<Versioned>> {
+        Box::pin(async move {
+            let target = Target::Key(key.into());
+            let read = self.client.read(&target, consistency, None);
+            let reply = match self.request(Operation::Get, purpose, key, read).await {
+                Ok(reply) => reply,
+                Err(error) => return Ok(Some(self.check_rejected(key, &error).await?.ok_or(error)?)),
+            };
+            let found = reply.pairs.into_iter().next().map(Versioned::from);
+            if found.is_none() && consistency != Consistency::Stale {
+                self.absent_index.store(reply.index.unwrap_or(0), Ordering::Relaxed);
+            }
+            Ok(found)
+        })
+    }
+
     async fn names(&self, prefix: &str, consistency: Consistency) -> Result<Names, StoreError> {
         let names = self.request(Operation::List, Purpose::Read, prefix, self.client.keys(prefix, consistency)).await?;
         self.unstorable.forget(&names.keys);
@@ -121,20 +153,8 @@ impl Backend for ConsulBackend {
     }
 
     fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
-        Box::pin(async move {
-            let target = Target::Key(key.into());
-            let purpose = if consistency == Consistency::Leader { Purpose::Write } else { Purpose::Read };
-            let read = self.client.read(&target, consistency, None);
-            let reply = match self.request(Operation::Get, purpose, key, read).await {
-                Ok(reply) => reply,
-                Err(error) => return Ok(Some(self.check_rejected(key, &error).await?.ok_or(error)?)),
-            };
-            let found = reply.pairs.into_iter().next().map(Versioned::from);
-            if found.is_none() && consistency != Consistency::Stale {
-                self.absent_index.store(reply.index.unwrap_or(0), Ordering::Relaxed);
-            }
-            Ok(found)
-        })
+        let purpose = if consistency == Consistency::Leader { Purpose::Write } else { Purpose::Read };
+        self.read_key(key, consistency, purpose)
     }
 
     fn get_many<'a>(&'a self, keys: &'a [&'a str], consistency: Consistency) -> BackendFuture<'a, Batch> {
@@ -195,6 +215,10 @@ impl Backend for ConsulBackend {
 impl Remote for ConsulBackend {
     fn follow<'a>(&'a self, feed: &'a Feed, idle_timeout: Duration) -> BoxFuture<'a, ()> {
         Box::pin(watch::run(self, feed, idle_timeout))
+    }
+
+    fn get_for_reader<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
+        self.read_key(key, consistency, Purpose::Read)
     }
 
     fn max_silence(&self, idle_timeout: Duration) -> Option<Duration> {

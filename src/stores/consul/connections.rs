@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::kv::codec::Scope;
 use annulus_core::kv::{Codecs, StoreError, StoreKind};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
+use crate::stores::remote::is_internal;
 use crate::stores::target::Target;
 
 /// The number of unused connections that stay open.
@@ -75,7 +75,7 @@ impl Connections {
 
     /// Returns whether `key` belongs to Annulus itself.
     pub(super) fn is_internal(&self, key: &str) -> bool {
-        self.codecs.for_key(key).is_some() && Scope::of_key(&self.codecs, key).is_none()
+        is_internal(&self.codecs, key)
     }
 
     fn allowance(&self, key: &str) -> &Allowance {

@@ -53,7 +53,7 @@ impl Vanished {
         pairs: &[Pair],
     ) -> Result<(), BackendError> {
         let Target::Prefix(prefix) = &feed.target else { return Ok(()) };
-        let consistency = backend.options.read_consistency();
+        let consistency = backend.watch_consistency(&feed.target);
         let missing = BTreeSet::from_iter(feed.view().missing_from(pairs));
         self.0.retain(|key, checked| missing.contains(key) && checked.elapsed() < RECHECK_INTERVAL);
         if pairs.is_empty() && missing.is_empty() && backend.denies(prefix, consistency).await? {

@@ -6,6 +6,7 @@ use annulus_core::kv::{Codecs, StoreError};
 
 use super::{ConsulBackend, ConsulOptions};
 use crate::env::Env;
+use crate::stores::remote::ForeignReaders;
 use crate::stores::remote::delegate::delegate_store;
 use crate::stores::remote::store::RemoteStore;
 use crate::stores::timed::Latencies;
@@ -34,7 +35,7 @@ impl ConsulStore {
     /// # Errors
     /// Returns [`StoreError::Unavailable`] if the host, token, timeout or TLS settings are invalid.
     pub fn new(config: ConsulOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
-        Self::new_in(Env::default(), None, config, codecs)
+        Self::new_in(Env::default(), None, config, codecs, None)
     }
 
     /// Like `new`, but uses the clock of `env`, and runs its watches through `home`.
@@ -43,10 +44,12 @@ impl ConsulStore {
         home: Option<Spawner>,
         config: ConsulOptions,
         codecs: Arc<Codecs>,
+        foreign_readers: Option<ForeignReaders>,
     ) -> Result<Arc<Self>, StoreError> {
         let settings = config.store_settings();
         let backend = Arc::new(ConsulBackend::for_store(env.clone(), config, None, codecs.clone())?);
-        Ok(Arc::new(Self { store: RemoteStore::new(env, backend.clone(), settings, codecs, home), backend }))
+        let store = RemoteStore::new(env, backend.clone(), settings, codecs, home).shared_with(foreign_readers);
+        Ok(Arc::new(Self { store, backend }))
     }
 
     /// Returns the certificate files if the store uses TLS.

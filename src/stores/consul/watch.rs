@@ -192,7 +192,7 @@ pub(super) async fn run(backend: &ConsulBackend, feed: &Feed, patience: Duration
             feed.sleep(next_query - now).await;
         }
 
-        let consistency = match config.read_consistency() {
+        let consistency = match backend.watch_consistency(&feed.target) {
             Consistency::Stale if position.queries_leader() => Consistency::Leader,
             configured => configured,
         };

@@ -6,6 +6,7 @@ use annulus_core::kv::{Codecs, StoreError};
 
 use super::{EtcdBackend, EtcdOptions};
 use crate::env::Env;
+use crate::stores::remote::ForeignReaders;
 use crate::stores::remote::delegate::delegate_store;
 use crate::stores::remote::store::RemoteStore;
 use crate::task::Spawner;
@@ -30,7 +31,7 @@ impl EtcdStore {
     /// # Errors
     /// Returns [`StoreError::Unavailable`] if the settings are invalid.
     pub fn new(config: EtcdOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
-        Self::new_in(Env::default(), None, config, codecs)
+        Self::new_in(Env::default(), None, config, codecs, None)
     }
 
     /// Like `new`, but uses the clock of `env`, and runs its watches through `home`.
@@ -39,10 +40,12 @@ impl EtcdStore {
         home: Option<Spawner>,
         config: EtcdOptions,
         codecs: Arc<Codecs>,
+        foreign_readers: Option<ForeignReaders>,
     ) -> Result<Arc<Self>, StoreError> {
         let settings = config.store_settings();
         let backend = Arc::new(EtcdBackend::new(config)?);
-        Ok(Arc::new(Self { store: RemoteStore::new(env, backend.clone(), settings, codecs, home), backend }))
+        let store = RemoteStore::new(env, backend.clone(), settings, codecs, home).shared_with(foreign_readers);
+        Ok(Arc::new(Self { store, backend }))
     }
 
     /// Returns the certificate files if the store uses TLS.

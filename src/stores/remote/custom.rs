@@ -7,7 +7,7 @@ use annulus_core::kv::{BoxFuture, Codecs, SharedStore, StoreError, StoreName};
 
 use super::feed::Feed;
 use super::store::{Remote, RemoteStore, Settings};
-use super::{Tombstones, polling};
+use super::{ForeignReaders, Tombstones, polling};
 use crate::env::Env;
 use crate::stores::backend::{Backend, Guarded, SharedBackend};
 use crate::task::Spawner;
@@ -37,6 +37,7 @@ pub(crate) fn open(
     backend: SharedBackend,
     codecs: Arc<Codecs>,
     options: StoreOptions,
+    foreign_readers: Option<ForeignReaders>,
 ) -> Result<SharedStore, StoreError> {
     let StoreOptions { request_timeout, watch_patience, keep_tombstones, left_timeout } = options;
     let guarded = Guarded::new(env, name.as_str(), backend, request_timeout)
@@ -44,13 +45,15 @@ pub(crate) fn open(
     let settings = Settings {
         name,
         consistent_reads: false,
+        stale_values: false,
         request_timeout,
         watch_idle_timeout: watch_patience,
         max_attempts: MAX_ATTEMPTS,
         max_retry_delay: MAX_RETRY_DELAY,
         tombstones: Tombstones { keep: keep_tombstones, lifetime: left_timeout },
     };
-    Ok(Arc::new(RemoteStore::new(env.clone(), Arc::new(guarded), settings, codecs, Spawner::current())))
+    let store = RemoteStore::new(env.clone(), Arc::new(guarded), settings, codecs, Spawner::current());
+    Ok(Arc::new(store.shared_with(foreign_readers)))
 }
 
 impl Remote for Guarded {

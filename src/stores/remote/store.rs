@@ -19,7 +19,8 @@ use parking_lot::Mutex;
 
 use super::feed::Feed;
 use super::shared_feeds::SharedFeeds;
-use super::{Decoding, Prepared, StoreEdit, Tombstones, codec_for, is_folder, pause, stored_size};
+use super::{Decoding, ForeignReaders, Prepared, StoreEdit, Tombstones};
+use super::{codec_for, is_folder, is_internal, pause, stored_size};
 use crate::env::Env;
 use crate::stores::backend::{Backend, BackendError, BackendFuture, Consistency, GuardError, Refusal, Versioned};
 use crate::stores::target::Target;
@@ -57,6 +58,11 @@ pub(in crate::stores) trait Remote: Backend {
         self.capabilities().max_batch
     }
 
+    /// Like [`Backend::get`], for a read that no write waits for.
+    fn get_for_reader<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
+        self.get(key, consistency)
+    }
+
     /// Like [`Store::list_visible`], with the keys in any order.
     fn list_visible<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Listing> {
         Box::pin(async move {
@@ -90,9 +96,11 @@ pub(in crate::stores) trait Remote: Backend {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::stores) struct Settings {
     pub(in crate::stores) name: StoreName,
-    /// Whether `get` and `list` are linearizable. Otherwise they may be stale, and their `_latest` forms read from the
-    /// leader.
+    /// Whether all reads are linearizable. Otherwise they go to the leader, except `get` and `list` of Annulus's own
+    /// keys, which any server may answer.
     pub(in crate::stores) consistent_reads: bool,
+    /// Whether any server may also answer `get` and `list` of an application's values.
+    pub(in crate::stores) stale_values: bool,
     /// How long a write waits for the other writers of its key in this process.
     pub(in crate::stores) request_timeout: Duration,
     /// See [`Remote::follow`].
@@ -112,6 +120,7 @@ pub(in crate::stores) struct RemoteStore {
     codecs: Arc<Codecs>,
     feeds: Arc<SharedFeeds>,
     writers: Writers,
+    foreign_readers: Option<ForeignReaders>,
     /// The last decoded value of each ring. The next one shares its unchanged entries, which makes heartbeats cheaper.
     rings: Mutex<BTreeMap<String, Value>>,
 }
@@ -126,7 +135,21 @@ impl RemoteStore {
         home: Option<Spawner>,
     ) -> Self {
         let feeds = Arc::new(SharedFeeds::new(env.clone(), backend.clone(), settings, codecs.clone(), home));
-        Self { env, backend, settings, codecs, feeds, writers: Writers::default(), rings: Mutex::default() }
+        let writers = Writers::default();
+        Self { env, backend, settings, codecs, feeds, writers, foreign_readers: None, rings: Mutex::default() }
+    }
+
+    /// Writes rings without tombstones while `foreign_readers` returns `true`.
+    pub(in crate::stores) fn shared_with(self, foreign_readers: Option<ForeignReaders>) -> Self {
+        Self { foreign_readers, ..self }
+    }
+
+    /// Returns the current tombstone policy for `key`.
+    fn tombstones(&self, key: &str) -> Tombstones {
+        let configured = self.settings.tombstones;
+        let is_ring = || self.codecs.for_key(key).is_some_and(|codec| codec.goes_first());
+        let is_shared = self.foreign_readers.as_ref().is_some_and(|exist| is_ring() && exist());
+        Tombstones { keep: configured.keep && !is_shared, ..configured }
     }
 
     fn decode(&self, codec: &dyn Codec, key: &str, bytes: &[u8], decoding: Decoding) -> Result<Value, StoreError> {
@@ -161,6 +184,12 @@ impl RemoteStore {
         if self.settings.consistent_reads { Consistency::Linearizable } else { weakest }
     }
 
+    /// Returns the consistency of `get` and `list` for a key or prefix.
+    fn reader_consistency(&self, key: &str) -> Consistency {
+        let may_lag = self.settings.stale_values || is_internal(&self.codecs, key);
+        self.consistency(if may_lag { Consistency::Stale } else { Consistency::Leader })
+    }
+
     /// Converts a backend's error. The built-in backends already return store errors.
     fn error(&self, operation: &'static str, key: &str, error: &BackendError) -> StoreError {
         let name = self.settings.name;
@@ -175,16 +204,14 @@ impl RemoteStore {
         }
     }
 
-    fn read(
-        &self,
-        key: &str,
-        weakest: Consistency,
-        decoding: Decoding,
-    ) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
+    fn read(&self, key: &str, decoding: Decoding) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
         let key = key.to_owned();
         Box::pin(async move {
             let codec = codec_for(&self.codecs, &key)?;
-            let found = self.backend.get(&key, self.consistency(weakest)).await;
+            let found = match decoding {
+                Decoding::Whole => self.backend.get_for_reader(&key, self.reader_consistency(&key)).await,
+                Decoding::Partial => self.backend.get(&key, self.consistency(Consistency::Leader)).await,
+            };
             self.entry(&*codec, &key, found.map_err(|error| self.error("read", &key, &error))?, decoding)
         })
     }
@@ -230,7 +257,7 @@ impl RemoteStore {
     }
 
     async fn edit(&self, key: String, mut edit: StoreEdit) -> Result<CasOutcome, StoreError> {
-        let Settings { name, request_timeout, max_attempts, max_retry_delay, tombstones, .. } = self.settings;
+        let Settings { name, request_timeout, max_attempts, max_retry_delay, .. } = self.settings;
         let codec = codec_for(&self.codecs, &key)?;
         let turn = self.writers.turn(&key, request_timeout).await;
         let mut turn = turn.ok_or_else(|| StoreError::timeout(name, request_timeout))?;
@@ -244,7 +271,7 @@ impl RemoteStore {
             let stored =
                 stored.zip(stored.map(|bytes| self.decode(&*codec, &key, bytes, edit.decoding())).transpose()?);
             let Some(Prepared { value, bytes, delta, needs_version }) =
-                edit.prepare(&self.env, &key, &*codec, stored, &tombstones, &mut turn).await?
+                edit.prepare(&self.env, &key, &*codec, stored, &self.tombstones(&key), &mut turn).await?
             else {
                 return Ok(CasOutcome::Unchanged);
             };
@@ -277,15 +304,15 @@ impl Store for RemoteStore {
     }
 
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
-        self.read(key, Consistency::Stale, Decoding::Whole)
+        self.read(key, Decoding::Whole)
     }
 
     fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-        self.keys(prefix, Consistency::Stale)
+        self.keys(prefix, self.reader_consistency(prefix))
     }
 
     fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
-        self.read(key, Consistency::Leader, Decoding::Partial)
+        self.read(key, Decoding::Partial)
     }
 
     fn get_many<'a>(&'a self, keys: &'a [Arc<str>]) -> BoxFuture<'a, Result<Reads, StoreError>> {
@@ -351,7 +378,7 @@ impl Store for RemoteStore {
                 return self.backend.delete_if(&key, version).await.map_err(|error| self.error("delete", &key, &error));
             };
             let codec = codec_for(&self.codecs, &key)?;
-            let value = self.settings.tombstones.stored_form(&value, self.env.now());
+            let value = self.tombstones(&key).stored_form(&value, self.env.now());
             let value = value.map_err(|source| StoreError::Panicked { key: key.clone(), source })?;
             let bytes = codec.encode(&value).map_err(|error| StoreError::of_encoding(&key, &error))?;
             self.check(&*codec, &key, &value, &bytes)?;
@@ -377,7 +404,7 @@ impl Store for RemoteStore {
     }
 
     fn size_of(&self, key: &str, value: &Value) -> Option<ValueSize> {
-        let size = stored_size(&self.codecs, key, value, &self.settings.tombstones, self.env.now())?;
+        let size = stored_size(&self.codecs, key, value, &self.tombstones(key), self.env.now())?;
         Some(ValueSize { size, limit: self.backend.value_limit(key, size)? })
     }
 
