@@ -9,6 +9,7 @@
 //! - [`plan`]: the effect of a planned change.
 //! - [`health`]: instance health during store outages and clock errors, the ring's verdict, and merged clusters.
 //! - [`settings`]: comparing the settings that decide owners across nodes.
+//! - [`name`]: keeping rings with different names and the default key apart.
 //! - [`fleet`]: one list of all members and instances.
 //! - `heartbeat_tracker`: compact heartbeats.
 //! - [`partition`]: partitions of a data set that instances own jointly.
@@ -57,6 +58,7 @@ mod heartbeat_tracker;
 pub mod lifecycle;
 pub mod lookup;
 pub mod merge;
+pub mod name;
 pub mod parity;
 pub mod partition;
 pub mod plan;

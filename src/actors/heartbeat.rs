@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Supervised, WrapFuture};
 use annulus_core::backoff::Backoff;
+use annulus_core::ring::InstanceState;
 use annulus_core::ring::lifecycle::{Action, Edit, GossipView, Input, Lifecycle, Output};
 use annulus_core::swim::Member;
 use rand::SeedableRng;
@@ -106,6 +107,9 @@ impl Heartbeat {
             match output {
                 Output::Cas { id, edit } => self.write(id, *edit, ctx),
                 Output::StateChanged { from, to } => {
+                    if from == InstanceState::Joining {
+                        reports::join_ended(&self.shared);
+                    }
                     self.shared.events.publish(NodeEvent::InstanceState { ring: self.shared.ring.clone(), from, to });
                 }
                 Output::SaveTokens(tokens) => {
@@ -113,12 +117,12 @@ impl Heartbeat {
                     self.save_tokens(ctx);
                 }
                 Output::Redrawn(given_up) => reports::tokens_regenerated(&self.shared, &given_up),
-                Output::Rival { addr, earlier } => reports::duplicate_id(&self.shared, &addr, earlier),
+                Output::Rival { addr } => reports::entry_overwritten(&self.shared, &addr),
                 Output::HandOver { id, leaving } => self.hand_over(id, leaving, ctx),
-                Output::HandOverLate => {
+                Output::HandOverLate { proceeds } => {
                     self.record_hand_over(false);
                     if let Some(transfers) = &self.shared.transfers {
-                        transfers.give_up(&self.shared, self.lifecycle.is_leaving());
+                        transfers.give_up(&self.shared, self.lifecycle.is_leaving(), proceeds);
                     }
                 }
                 Output::Ready => tracing::info!(ring = %self.shared.ring, "instance is ready"),
@@ -133,6 +137,7 @@ impl Heartbeat {
             }
         }
         *self.shared.durable.lock() = Some(self.lifecycle.durable());
+        reports::id_taken(&self.shared, self.lifecycle.displaced_by());
         self.publish();
         self.save_read_only(ctx);
         self.set_timer(ctx);

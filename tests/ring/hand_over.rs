@@ -103,10 +103,11 @@ async fn instance_waits_for_hand_over_before_becoming_active_and_before_leaving(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hand_over_panic_or_timeout_is_reported_and_the_instance_becomes_active() {
+async fn hand_over_panic_or_timeout_is_reported_and_the_instance_becomes_active_if_that_is_allowed() {
     let mut fleet = Fleet::empty(|_, config| {
         config.rings[0].replication_factor = 1;
         config.rings[0].hand_over_timeout = Duration::from_secs(1);
+        config.rings[0].join_without_hand_over = true;
     });
     let _first = fleet.add(1).await;
     let panic = async |_: HandOver| -> io::Result<()> { panic!("on purpose") };

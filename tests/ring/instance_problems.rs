@@ -242,6 +242,11 @@ async fn two_with_one_id(customise: impl Fn(usize, &mut Config) + Clone + Send +
         let text = wait_for_problem(node, code).await.text;
         assert!(text.contains(&address(1)) && text.contains(&address(7)) && text.contains("node-1"), "{text}");
     }
+    let beats = |node: &Node| node.ring(RING).unwrap().own().unwrap().heartbeats;
+    let first_beats = beats(&first);
+    let second_beats = beats(&second);
+    until("the first process goes on", async || beats(&first) >= first_beats + 4).await;
+    assert!(beats(&second) <= second_beats + 1, "the second process finishes at most one write");
     assert_eq!(problem(&second, "id_taken").unwrap().severity, Severity::NotReady);
     assert!(
         second
@@ -262,7 +267,6 @@ async fn two_with_one_id(customise: impl Fn(usize, &mut Config) + Clone + Send +
     wait_until_cleared(&first, "entry_overwritten").await;
     fleet.take("node-1").stop().await;
     let again = fleet.add(7).await;
-    let beats = |node: &Node| node.ring(RING).unwrap().own().unwrap().heartbeats;
     until_with_state(
         "it is back at its new address",
         || (ring_text(&witness), again.problems()),

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use annulus::Operation;
 use annulus::ring::InstanceState;
-use annulus::testing::{Cluster, MemoryBackend, RING};
+use annulus::testing::{Cluster, ClusterBuilder, MemoryBackend, RING};
+use annulus_core::ring::owner_map;
+use annulus_testkit::checks::problems::problem;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -35,6 +37,64 @@ fn an_instance_that_stops_at_any_moment_of_its_start_is_kept_as_leaving() {
             assert_eq!(entry(&cluster).state, InstanceState::Leaving, "after {milliseconds} ms, gossip: {gossips}");
             assert_eq!(entry(&cluster).tokens, tokens);
         }
+    }
+}
+
+/// Returns a cluster whose store is gossip or a central one.
+fn on_store(builder: ClusterBuilder, gossips: bool) -> Cluster {
+    if gossips { builder.start() } else { builder.backend("central", MemoryBackend::default()).start() }
+}
+
+#[test]
+fn keys_keep_their_owners_through_a_rolling_restart_and_a_full_stop() {
+    for gossips in [true, false] {
+        let mut cluster = on_store(Cluster::builder(3), gossips);
+        let owners = |cluster: &Cluster| owner_map(&cluster.node(0).ring(RING).unwrap().desc());
+        let before = owners(&cluster);
+        for number in 0..3 {
+            cluster.leave(number);
+            cluster.complete();
+            cluster.restart(number);
+            cluster.complete();
+        }
+        assert_eq!(owners(&cluster), before);
+        (0..3).for_each(|number| drop(cluster.leave(number)));
+        (0..3).rev().for_each(|number| cluster.restart(number));
+        cluster.complete();
+        assert_eq!(owners(&cluster), before);
+    }
+}
+
+#[test]
+fn a_second_process_with_one_id_waits_until_the_first_has_stopped() {
+    for (gossips, crashes) in [(true, false), (true, true), (false, false), (false, true)] {
+        let builder = Cluster::builder(3).configure(|number, config| {
+            config.memberlist.randomize_node_name = true;
+            if number >= 2 {
+                config.node.id = "pod".to_owned();
+            }
+        });
+        let mut cluster = on_store(builder, gossips);
+        let entry = |cluster: &Cluster| cluster.node(0).ring(RING).unwrap().snapshot().instance("pod").cloned();
+        let first = entry(&cluster).unwrap();
+        let second = cluster.add();
+        cluster.until("the second yields", || problem(cluster.node(second), "id_taken").is_some());
+        cluster.advance(20 * SECOND);
+        for _ in 0..200 {
+            cluster.advance(SECOND);
+            assert_eq!(entry(&cluster).unwrap().addr, first.addr);
+            assert!(cluster.node(2).ready().is_ok() && cluster.node(second).ready().is_err());
+        }
+
+        if crashes {
+            cluster.kill(2);
+            cluster.advance(120 * SECOND);
+        } else {
+            assert_eq!(cluster.leave(2), [""; 0]);
+        }
+        cluster.until("the second takes over", || cluster.node(second).ready().is_ok());
+        assert_eq!(&*entry(&cluster).unwrap().addr, cluster.host(second).address());
+        assert_eq!(entry(&cluster).unwrap().tokens, first.tokens);
     }
 }
 

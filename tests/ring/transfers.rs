@@ -207,6 +207,27 @@ fn a_join_waits_for_a_failing_hand_over_even_if_its_actor_restarts() {
 }
 
 #[test]
+fn a_join_stays_joining_beyond_the_timeout_until_its_hand_over_succeeds() {
+    for hangs in [false, true] {
+        let mut fleet = Fleet::start();
+        fleet.service.lock().failing = Some(3);
+        fleet.service.lock().stalled = hangs.then_some(3);
+        fleet.cluster.add();
+        fleet.cluster.advance(2 * TIMEOUT);
+        assert_eq!(fleet.state("node-3"), Some(InstanceState::Joining));
+        assert!(fleet.problem(3, "hand_over_late").unwrap().contains("stays JOINING"));
+        assert!(fleet.cluster.node(3).ready().is_err());
+        assert_eq!(fleet.misplaced(), 0);
+
+        fleet.service.lock().failing = None;
+        fleet.service.lock().stalled = None;
+        fleet.cluster.complete();
+        assert_eq!(fleet.problem(3, "hand_over_late"), None);
+        assert_eq!(fleet.misplaced(), 0);
+    }
+}
+
+#[test]
 fn a_leave_whose_hand_over_keeps_failing_is_not_clean() {
     let mut fleet = Fleet::start();
     fleet.service.lock().failing = Some(2);

@@ -28,8 +28,7 @@ impl PortWaiter {
         Self { address, accepts: watch::Sender::new(false) }
     }
 
-    /// Keeps this node's new instances JOINING until the `--wait-for-port` server accepts a connection, or until their
-    /// ring's `hand_over_timeout` expires.
+    /// Keeps this node's new instances JOINING until the `--wait-for-port` server accepts a connection.
     pub(crate) fn delay_activation(&self, mut builder: NodeBuilder) -> NodeBuilder {
         let joined = builder.config().rings.iter().filter(|ring| ring.join).map(|ring| ring.name.clone());
         for ring in joined.collect::<Vec<_>>() {
@@ -52,7 +51,7 @@ impl PortWaiter {
         while let Err(reason) = self.dial().await {
             let text = format!(
                 "the server at {} (--wait-for-port) accepts no connections ({reason}). A joining instance stays \
-                 JOINING until it does, for at most hand_over_timeout. Start the server or correct the address",
+                 JOINING until it does. Start the server or correct the address",
                 self.address
             );
             node.raise_problem(PROBLEM_CODE, &self.address, Severity::Warning, text);

@@ -12,6 +12,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
+use super::name::NAME_FEATURE;
 use super::protobuf::UnknownFields;
 use crate::kv::DigestMap;
 use crate::kv::types::digest_map::MapEntry;
@@ -104,6 +105,12 @@ impl Instance {
         tokens.sort_unstable();
         tokens.dedup();
         self.tokens = tokens.into();
+    }
+
+    /// Iterates over the versions of the application's features, without those that Annulus reserves.
+    pub(super) fn application_versions(&self) -> impl Iterator<Item = (u64, u64)> {
+        let all = self.versions.iter().map(|(feature, version)| (*feature, *version));
+        all.filter(|(feature, _)| *feature != NAME_FEATURE)
     }
 
     /// Returns `true` if [`Instance::normalize`] would change nothing.

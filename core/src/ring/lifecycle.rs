@@ -5,7 +5,7 @@
 //! the last successful write, and shutdown takes bounded time.
 //!
 //! The instance is the sole authority on its entry. If anything else changes or removes the entry, the next heartbeat
-//! restores it with the same tokens and registration time.
+//! restores it with the same tokens and registration time. Of two processes with one id, only one keeps doing so.
 //!
 //! Source: dskit de1ec7541c44, ring/basic_lifecycler.go, `registerInstance`, `unregisterInstance`.
 
@@ -15,6 +15,7 @@ mod duplicate_id;
 mod edit;
 mod readiness;
 mod repair;
+mod standby;
 mod token_conflicts;
 mod transitions;
 
@@ -35,6 +36,7 @@ use self::duplicate_id::DuplicateIdDetector;
 use self::repair::RepairSchedule;
 use self::token_conflicts::{ConflictTracker, MissingTokens};
 use super::desc::{Desc, Instance, InstanceState};
+use super::name::{NAME_FEATURE, NameGuard};
 use crate::backoff::Backoff;
 use crate::clock::Now;
 
@@ -101,12 +103,11 @@ pub enum Output {
     SaveTokens(Vec<u32>),
     /// Tokens were regenerated because they conflicted with those of live instances.
     Redrawn(SurrenderedTokens),
-    /// Another process is writing this instance's entry. Emitted for each such write that is detected.
+    /// Another process is writing this instance's entry, which this process keeps. Emitted for each such write that is
+    /// detected. See also [`Lifecycle::displaced_by`].
     Rival {
         /// The other process's address.
         addr: String,
-        /// Whether the other process registered first.
-        earlier: bool,
     },
     /// The application must fetch or transfer its data before the instance proceeds. Respond with
     /// [`Input::HandedOver`].
@@ -116,9 +117,12 @@ pub enum Output {
         /// `true` if the instance is LEAVING, `false` if it is JOINING.
         leaving: bool,
     },
-    /// The hand-over timed out, and the instance proceeds without it.
-    HandOverLate,
-    /// The instance became ready. Emitted once.
+    /// The hand-over timed out.
+    HandOverLate {
+        /// `true` if the instance proceeds without it, `false` if it stays JOINING and repeats the hand-over.
+        proceeds: bool,
+    },
+    /// The instance became ready.
     Ready,
     /// Shutdown is complete. The entry was removed or kept as configured, unless [`Lifecycle::unwritten`] reports that
     /// the store was unreachable.
@@ -130,6 +134,11 @@ pub enum Output {
 enum Phase {
     /// Not yet in the ring.
     Registering,
+    /// Writes nothing, because the process at `addr` keeps the entry. Its last heartbeat has this timestamp. Registers
+    /// again when that process leaves, or stays silent until the deadline.
+    Displaced { addr: Arc<str>, timestamp: i64, until: Instant },
+    /// Stays out of the ring, which has another name. First removes any entry that it has written.
+    Refused { is_withdrawn: bool },
     /// PENDING until the deadline, then takes tokens.
     Waiting { until: Instant },
     /// JOINING until the deadline, then checks its tokens for conflicts.
@@ -144,6 +153,14 @@ enum Phase {
     Unregistering { give_up: Instant },
     /// Done.
     Finished,
+}
+
+/// A hand-over that the application has not finished.
+#[derive(Clone, Copy, Debug)]
+struct PendingHandOver {
+    id: u64,
+    limit: Duration,
+    until: Instant,
 }
 
 /// State that survives a restart of the lifecycle's actor within one process. See [`Lifecycle::resume`].
@@ -170,8 +187,8 @@ pub struct LifecycleDurable {
     ready: bool,
     /// A description of the shutdown write that has not succeeded, if any.
     unwritten: Option<&'static str>,
-    /// The id and deadline of the current hand-over.
-    hand_over: Option<(u64, Instant)>,
+    hand_over: Option<PendingHandOver>,
+    name: Option<NameGuard>,
     /// Whether the instance found the LEAVING entry of its previous run.
     returned: bool,
     /// Whether the shutdown removes the entry.
@@ -191,6 +208,7 @@ impl LifecycleDurable {
 pub struct Lifecycle {
     config: LifecycleConfig,
     id: Arc<str>,
+    key: Arc<str>,
     rng: SmallRng,
     life: LifecycleDurable,
     /// The id and edit of the running compare-and-swap.
@@ -233,6 +251,7 @@ impl Lifecycle {
             ..Instance::default()
         };
         own.normalize();
+        own.versions.extend(config.name.map(|name| (NAME_FEATURE, name.digest)));
         let life = LifecycleDurable {
             phase: Phase::Registering,
             saved: own.tokens.clone(),
@@ -247,6 +266,7 @@ impl Lifecycle {
             ready: false,
             unwritten: None,
             hand_over: None,
+            name: config.name.map(NameGuard::new),
             returned: false,
             unregisters: config.unregister_on_shutdown,
         };
@@ -264,9 +284,10 @@ impl Lifecycle {
         let evidence = Evidence::new(config.heartbeat_period, config.heartbeat_timeout);
         // Request the hand-over again, because its task may have died with the actor.
         let leaving = durable.own.state == InstanceState::Leaving;
-        let outputs = durable.hand_over.iter().map(|(id, _)| Output::HandOver { id: *id, leaving }).collect();
+        let outputs = durable.hand_over.iter().map(|pending| Output::HandOver { id: pending.id, leaving }).collect();
         Self {
             id: config.id.as_str().into(),
+            key: config.key.as_str().into(),
             heartbeat_at: (registered && !config.heartbeat_period.is_zero()).then_some(now.mono),
             dirty: registered,
             config,
@@ -315,7 +336,7 @@ impl Lifecycle {
             Input::SetUnregister(unregisters) => self.life.unregisters = unregisters,
             Input::HandedOver(id) => {
                 // Leave an expired hand-over in place, so that it is reported as late.
-                let _ = self.life.hand_over.take_if(|(known, until)| *known == id && now.mono < *until);
+                let _ = self.life.hand_over.take_if(|pending| pending.id == id && now.mono < pending.until);
             }
             Input::Shutdown => self.shutdown(now),
         }

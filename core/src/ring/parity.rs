@@ -281,7 +281,7 @@ impl Fields {
         self.other += usize::from(
             ours.read_only != theirs.read_only
                 || ours.read_only_updated_timestamp != theirs.read_only_updated_timestamp
-                || ours.versions != theirs.versions,
+                || ours.application_versions().ne(theirs.application_versions()),
         );
     }
 }

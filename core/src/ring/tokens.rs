@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rand::{Rng, RngExt};
+use sha2::{Digest, Sha256};
 
 pub use self::balanced::balanced_tokens;
 pub use self::spread::{SPREAD_INSTANCES, SPREAD_TOKENS, SPREAD_ZONES, spread_token_sets, spread_tokens};
@@ -15,7 +16,8 @@ use super::desc::{Desc, Instance, InstanceState};
 /// How an instance generates its tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TokenGenerator {
-    /// Uniformly random tokens ([`random_tokens`]). With 128 tokens, an instance owns 75 % to 125 % of its fair share.
+    /// Uniformly distributed tokens that follow from the instance's id and the ring's key ([`derived_tokens`]). With 128
+    /// tokens, an instance owns 75 % to 125 % of its fair share.
     #[default]
     Random,
     /// dskit's spread-minimizing tokens, derived from the instance and zone numbers ([`spread_tokens`]). If fewer than
@@ -39,13 +41,14 @@ impl TokenGenerator {
     pub(super) fn generate(
         self,
         count: usize,
+        key: &str,
         (id, own): (&str, &Instance),
         ring: Option<&Desc>,
         taken: &BTreeSet<u32>,
         rng: &mut impl Rng,
     ) -> Vec<u32> {
         match self {
-            Self::Random => random_tokens(count, taken, rng),
+            Self::Random => derived_tokens(key, id).filter(|token| !taken.contains(token)).take(count).collect(),
             Self::Spread { instance, zone } => {
                 let all = spread_tokens(instance, zone).into_iter();
                 all.filter(|token| !taken.contains(token)).take(count).collect()
@@ -81,6 +84,22 @@ pub fn parse_hash(text: &str) -> Result<u32, &'static str> {
         None => text.parse().ok(),
     };
     hash.ok_or("expected a whole number of 32 bits: 0 to 4294967295, or 0x0 to 0xffffffff")
+}
+
+/// Iterates without end over the distinct tokens of instance `id` in the ring with this store key. An instance takes the
+/// first ones that are free, so it owns the same keys after a restart.
+///
+/// Block `n` of the sequence is the SHA-256 of the key's length, the key, the id and `n`, read as eight tokens. All
+/// numbers are big-endian, and the length and `n` have 64 bits. Never change this, or an upgrade moves keys.
+pub fn derived_tokens(key: &str, id: &str) -> impl Iterator<Item = u32> + use<> {
+    let prefix = Sha256::new().chain_update((key.len() as u64).to_be_bytes()).chain_update(key).chain_update(id);
+    let tokens = (0_u64..).flat_map(move |block| {
+        let bytes: [u8; 32] = prefix.clone().chain_update(block.to_be_bytes()).finalize().into();
+        let words = bytes.as_chunks::<4>().0;
+        words.iter().map(|word| u32::from_be_bytes(*word)).collect::<Vec<_>>()
+    });
+    let mut seen = BTreeSet::new();
+    tokens.filter(move |token| seen.insert(*token))
 }
 
 /// Returns `count` distinct, uniformly random tokens that are not in `taken`, sorted.
@@ -152,6 +171,27 @@ mod tests {
         assert_eq!(key_hash(""), 0x811c_9dc5);
         assert_eq!(key_hash("a"), 0xe40c_292c);
         assert_eq!(key_hash(b"foobar"), 0xbf9c_f968);
+    }
+
+    #[test]
+    fn derived_tokens_are_the_same_in_every_release() {
+        let tokens: Vec<u32> = derived_tokens("collectors/ring", "ingester-1").take(10).collect();
+        assert_eq!(
+            tokens,
+            [
+                0x1e53_d8fb,
+                0xf7f3_9b1a,
+                0x8c3d_e876,
+                0xe138_5133,
+                0x297a_e83e,
+                0x08ba_68d8,
+                0x27be_ac9e,
+                0x8381_95cf,
+                0x56f7_a7be,
+                0x1936_e665
+            ]
+        );
+        assert_ne!(derived_tokens("a", "bc").next(), derived_tokens("ab", "c").next());
     }
 
     #[test]

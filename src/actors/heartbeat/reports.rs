@@ -76,17 +76,35 @@ pub(super) fn tokens_held(shared: &HeartbeatShared, holders: &[Arc<str>]) {
 }
 
 /// Reports that the hand-over timed out. `error` is that of its last failed attempt.
-pub(super) fn hand_over_late(shared: &HeartbeatShared, error: Option<&str>) {
+pub(super) fn hand_over_late(shared: &HeartbeatShared, error: Option<&str>, proceeds: bool) {
     let limit = humantime::format_duration(shared.config.hand_over.unwrap_or_default());
     let advice = error.map_or_else(
         || "Speed up the application's hand-over callback, or raise hand_over_timeout".to_owned(),
         |error| format!("The hand-over callback last failed with: {error}"),
     );
+    let effect = match proceeds {
+        true => "and the instance stopped waiting. Data written earlier may be missing on the new owners",
+        false => {
+            "so the instance stays JOINING and repeats the hand-over. To serve without the data, restart it with \
+                  join_without_hand_over: true"
+        }
+    };
     let text = format!(
         "the application did not finish transferring data between the old and new owners within hand_over_timeout \
-         ({limit}), and the instance stopped waiting. Data written earlier may be missing on the new owners. {advice}"
+         ({limit}), {effect}. {advice}"
     );
-    shared.events.raise_for(ONE_OFF_TTL, ProblemCode::HandOverLate, &shared.ring, Severity::Warning, text);
+    if proceeds {
+        shared.events.raise_for(ONE_OFF_TTL, ProblemCode::HandOverLate, &shared.ring, Severity::Warning, text);
+    } else {
+        shared.events.raise(ProblemCode::HandOverLate, &shared.ring, Severity::Warning, text);
+    }
+}
+
+/// Clears the report that the instance stays JOINING.
+pub(super) fn join_ended(shared: &HeartbeatShared) {
+    if !shared.config.joins_without_hand_over {
+        shared.events.clear(ProblemCode::HandOverLate, &shared.ring);
+    }
 }
 
 /// Clears the report of a failed hand-over.
@@ -103,27 +121,39 @@ pub(super) fn hand_over_failed(shared: &HeartbeatShared, error: &str) {
     shared.events.raise(ProblemCode::HandOverFailed, &shared.ring, Severity::Warning, text);
 }
 
-/// Reports that another process writes this instance's entry.
-pub(super) fn duplicate_id(shared: &HeartbeatShared, addr: &str, earlier: bool) {
+/// Describes the process at `addr`, which writes this instance's entry.
+fn describe_rival(shared: &HeartbeatShared, addr: &str) -> String {
     let config = &shared.config;
     let theirs = if addr == config.addr {
         format!("{addr} (the same as this node's)")
     } else {
         format!("{addr} (this node's is {})", config.addr)
     };
+    format!("another process with the address {theirs} is writing the ring entry of instance {}", config.id)
+}
+
+/// Reports that another process has overwritten the entry that this process keeps.
+pub(super) fn entry_overwritten(shared: &HeartbeatShared, addr: &str) {
     let text = format!(
-        "another process with the address {theirs} is writing the ring entry of instance {}. Two nodes have the same \
-         node.id, so lookups alternate between them. Give each node its own node.id",
-        config.id
+        "{}. Two nodes have the same node.id, so lookups alternate between them until one stops writing. Give each \
+         node its own node.id",
+        describe_rival(shared, addr)
     );
-    let (code, over, severity) = match earlier {
-        true => (ProblemCode::IdTaken, ProblemCode::EntryOverwritten, Severity::NotReady),
-        false => (ProblemCode::EntryOverwritten, ProblemCode::IdTaken, Severity::Warning),
-    };
-    shared.events.clear(over, &shared.ring);
     // Both processes write at least once per heartbeat period, but their periods may differ.
-    let lasts = config.rival_window().max(3 * config.heartbeat_period);
-    shared.events.raise_for(lasts, code, &shared.ring, severity, text);
+    let lasts = shared.config.rival_window().max(3 * shared.config.heartbeat_period);
+    shared.events.raise_for(lasts, ProblemCode::EntryOverwritten, &shared.ring, Severity::Warning, text);
+}
+
+/// Reports that this process has left the entry to the one at `addr`, or clears the problem if there is none.
+pub(super) fn id_taken(shared: &HeartbeatShared, addr: Option<&str>) {
+    let Some(addr) = addr else { return shared.events.clear(ProblemCode::IdTaken, &shared.ring) };
+    let text = format!(
+        "{}. Two nodes have the same node.id, so this one stays out of the ring until the other has stopped. Give each \
+         node its own node.id",
+        describe_rival(shared, addr)
+    );
+    shared.events.clear(ProblemCode::EntryOverwritten, &shared.ring);
+    shared.events.raise(ProblemCode::IdTaken, &shared.ring, Severity::NotReady, text);
 }
 
 /// Logs the instances that auto-forget removed from the ring, and reports those whose removal it withheld.

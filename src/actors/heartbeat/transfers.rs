@@ -104,13 +104,14 @@ impl Transfers {
         }
     }
 
-    /// Ends the hand-over of a join or a leave that has run out of time, and reports it.
-    pub(super) fn give_up(&self, shared: &HeartbeatShared, leaving: bool) {
+    /// Ends the hand-over of a join or a leave that has run out of time, and reports it. Unless the instance
+    /// `proceeds`, the lifecycle starts another one.
+    pub(super) fn give_up(&self, shared: &HeartbeatShared, leaving: bool, proceeds: bool) {
         if let Some(running) = self.running.lock().take() {
             running.abort();
         }
         let error = self.last_error.lock().clone();
-        reports::hand_over_late(shared, error.as_deref());
+        reports::hand_over_late(shared, error.as_deref(), proceeds);
         if leaving {
             let error = error.as_deref().unwrap_or("the callback has not returned");
             *self.unfinished.lock() = Some(format!("the hand-over did not finish within hand_over_timeout: {error}"));

@@ -212,6 +212,8 @@ fn start_heartbeat(
         view: view.clone(),
         config: LifecycleConfig {
             id: config.node.id.clone(),
+            key: view.key.clone(),
+            name: ring.checked_name(config),
             addr: config.node.address.clone(),
             zone: config.node.zone.clone(),
             num_tokens: usize::try_from(ring.num_tokens).unwrap_or(128),
@@ -224,6 +226,7 @@ fn start_heartbeat(
             join_after: ring.join_after,
             join_behind,
             hand_over: callback.is_some().then_some(ring.hand_over_timeout),
+            joins_without_hand_over: ring.join_without_hand_over,
             min_ready_duration: ring.min_ready_duration,
             final_sleep: ring.final_sleep,
             unregister_on_shutdown: ring.unregister_on_shutdown,

@@ -4,19 +4,23 @@
 
 use std::time::Duration;
 
+use annulus_core::ring::name::RingName;
 use annulus_core::ring::{LookupStrategy, MergeStrategy, Placement};
 use serde::{Deserialize, Serialize};
 use strum::VariantNames;
 
+use crate::config::Config;
 use crate::config::schema::section;
 use crate::config::units;
+
+const DEFAULT_KEY: &str = "ring";
 
 /// How a joining instance chooses its tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, VariantNames)]
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum TokenStrategy {
-    /// Generates uniformly random tokens that are not already in use.
+    /// Derives uniformly distributed tokens from the instance's id and the ring's key, and skips those in use.
     #[default]
     Random,
     /// Computes tokens from the instance's number and zone, so that instances own equal shares.
@@ -30,9 +34,9 @@ section! {
     pub struct RingConfig {
         /// Name of the ring in the library API, pages and metrics. Required, and must be unique.
         pub name: String,
-        /// Key of the ring in the store, after kv.prefix. Each joined ring needs its own key. Mimir uses ring for
-        /// ingesters, and compactor, store-gateway and distributor for those components.
-        pub key: String = "ring".to_owned(),
+        /// Key of the ring in the store, after kv.prefix. Each joined ring needs its own. If this is not written, the
+        /// node refuses a stored ring that has another name. Mimir uses ring for ingesters.
+        pub key: String = DEFAULT_KEY.to_owned(),
         /// Register this node as an instance of the ring. If false, the node only reads the ring, as a router does.
         pub join: bool = true,
         /// Replicas per key. Higher values tolerate more failures but multiply writes. With zone awareness, two zones
@@ -43,11 +47,11 @@ section! {
         /// Tokens of this instance, 1 to 4096. Its share of the keys is proportional to this. More tokens even out the
         /// shares but make the ring larger. A change takes effect at the next start.
         pub num_tokens: u32 = 128,
-        /// File that preserves the tokens across restarts. Each instance needs its own file: tokens that conflict with
-        /// a live instance are regenerated. Empty disables it.
+        /// File that preserves the tokens across restarts, for balanced tokens or a changing node.id. Each instance
+        /// needs its own: tokens that conflict with a live instance are regenerated.
         pub tokens_file_path: String,
-        /// How tokens are chosen. spread-minimizing computes them from the number that ends node.id, as dskit does.
-        /// balanced picks them from the current ring and works with any num_tokens.
+        /// How tokens are chosen. random derives them from node.id and the key. spread-minimizing computes them from
+        /// the number that ends node.id, as dskit does. balanced picks them from the current ring.
         pub token_generation_strategy: TokenStrategy,
         /// All zones of the ring, at most 8, for the spread-minimizing strategy. Must be the same on every node.
         #[serde(deserialize_with = "units::list")]
@@ -70,10 +74,13 @@ section! {
         /// Delay before the instance joins the ring. It adds to the startup time.
         #[serde(with = "units::duration")]
         pub join_after: Duration = Duration::ZERO,
-        /// Time limit for the application's data hand-over, at a join, at a leave and in each other call. Lower values
-        /// may cut a transfer short. Higher values let a stuck one delay startup or shutdown.
+        /// Time limit for the application's data hand-over. A leave then gives up, and a join repeats it with twice the
+        /// limit. Lower values may cut a transfer short. Higher values let a stuck one last.
         #[serde(with = "units::duration")]
         pub hand_over_timeout: Duration = Duration::from_secs(600),
+        /// Become ACTIVE when the hand-over of a join exceeds hand_over_timeout, although the instance may lack data.
+        /// If false, it stays JOINING until a hand-over succeeds.
+        pub join_without_hand_over: bool,
         /// How long this instance must be ACTIVE and own tokens, in its own view, before it is ready. Higher values
         /// give peers time to see it but slow rollouts. Once ready, it stays ready.
         #[serde(with = "units::duration")]
@@ -105,5 +112,27 @@ impl RingConfig {
     /// Creates a ring configuration with the given name and default settings.
     pub fn named(name: impl Into<String>) -> Self {
         Self { name: name.into(), ..Self::default() }
+    }
+
+    /// Returns the name that the node compares with the stored ring's, or `None` if the key is not the default.
+    pub(crate) fn checked_name(&self, config: &Config) -> Option<RingName> {
+        let index = config.rings.iter().position(|ring| ring.name == self.name)?;
+        let is_written = config.choices.contains(&format!("rings[{index}].key"));
+        // Cortex drops the field that carries the name.
+        let is_checked = self.key == DEFAULT_KEY && !(is_written && self.placement == Placement::Cortex);
+        is_checked.then(|| RingName::new(&self.name, is_written))
+    }
+}
+
+impl Config {
+    /// Lets the ring or partition ring with this name share its default key with rings that have other names, as writing
+    /// `key` in a file does. Call it after adding the ring.
+    pub fn share_ring_key(&mut self, name: &str) {
+        if let Some(index) = self.rings.iter().position(|ring| ring.name == name) {
+            self.choices.insert(&format!("rings[{index}].key"));
+        }
+        if let Some(index) = self.partition_rings.iter().position(|ring| ring.name == name) {
+            self.choices.insert(&format!("partition_rings[{index}].key"));
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::ring::name::RingName;
 use crate::ring::tokens::TokenGenerator;
 
 /// The settings of one instance in one ring. [`LifecycleConfig::new`] has the defaults.
@@ -10,6 +11,10 @@ use crate::ring::tokens::TokenGenerator;
 pub struct LifecycleConfig {
     /// The instance's id, which is its key in the ring. It must be stable across restarts.
     pub id: String,
+    /// The ring's key in the store, from which tokens are derived. Default empty.
+    pub key: String,
+    /// The ring's name, if other rings may have its key by accident. Default none.
+    pub name: Option<RingName>,
     /// The advertised address, as `host:port`.
     pub addr: String,
     /// The failure domain, or empty for none.
@@ -37,6 +42,8 @@ pub struct LifecycleConfig {
     /// The time limit for a hand-over. If set, [`Output::HandOver`](super::Output::HandOver) asks the application to
     /// fetch its data while JOINING and to transfer it while LEAVING. Default none.
     pub hand_over: Option<Duration>,
+    /// Whether a join proceeds when its hand-over exceeds the limit. Default `false`, which repeats the hand-over.
+    pub joins_without_hand_over: bool,
     /// How long the instance must be ACTIVE and visible in its node's view of the ring before it is ready. Default 15
     /// s.
     pub min_ready_duration: Duration,
@@ -67,6 +74,8 @@ impl LifecycleConfig {
     pub fn new(id: impl Into<String>, addr: impl Into<String>) -> Self {
         Self {
             id: id.into(),
+            key: String::new(),
+            name: None,
             addr: addr.into(),
             zone: String::new(),
             num_tokens: 128,
@@ -79,6 +88,7 @@ impl LifecycleConfig {
             join_after: Duration::ZERO,
             join_behind: None,
             hand_over: None,
+            joins_without_hand_over: false,
             min_ready_duration: Duration::from_secs(15),
             final_sleep: Duration::ZERO,
             unregister_on_shutdown: true,
@@ -101,6 +111,11 @@ impl LifecycleConfig {
     /// it writes the ring entry within this time.
     pub(super) fn rival_silence(&self) -> Duration {
         self.heartbeat_period.mul_f64(1.1) + Duration::from_secs(2)
+    }
+
+    /// Returns how long the process that keeps the instance's entry must be silent before a waiting one takes it over.
+    pub(super) fn takeover_silence(&self) -> Duration {
+        (2 * self.rival_silence()).max(self.propagation_delay)
     }
 
     /// Returns the heartbeat age at which other instances are removed, if auto-forget is enabled.

@@ -1,8 +1,11 @@
-//! Detects a rival: another process that uses the same instance id, from any address.
+//! Detects a rival, which is another process with the same instance id, and decides which of the two yields.
 //!
 //! A single foreign entry is normal when an instance restarts at a new address, or when an old copy overwrites the
 //! entry. Such a copy is older or LEFT, and is [repaired](super::repair) silently. Two different entries that are newer
 //! than the local writes show that another writer is alive.
+//!
+//! The process that came later yields at once. The conflict lasts if neither knows that it came later, or if the later
+//! one runs a program that never yields. The process with the greater address then yields, and finally any process.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,23 +18,35 @@ const MIN_FOREIGN_WRITES: u32 = 2;
 /// If registration replaced an entry with another address, a writer at that address counts as the earlier process for
 /// this many times `window`. The factor exceeds one because a new member's first updates may be delayed.
 const FOUND_WINDOWS: u32 = 3;
+/// The length of a conflict, in multiples of `window`, at which a process yields unless it has the smaller address.
+const GREATER_ADDRESS_WINDOWS: u32 = 2;
+/// The length of a conflict, in multiples of `window`, at which any process yields.
+const MAX_CONFLICT_WINDOWS: u32 = 4;
 
 /// The conclusions drawn from another process's write to this instance's entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DuplicateVerdict {
     /// Whether enough writes have been seen to show that the other process is running.
     pub(super) confirmed: bool,
-    /// Whether the other process registered before this one.
-    pub(super) earlier: bool,
+    /// Whether the other process keeps the entry if it is running.
+    pub(super) yields: bool,
+}
+
+/// A series of foreign writes.
+#[derive(Clone, Copy, Debug)]
+struct Conflict {
+    writes: u32,
+    first_seen: Instant,
+    last_seen: Instant,
+    /// The heartbeat of the last write.
+    timestamp: i64,
 }
 
 #[derive(Debug)]
 pub(super) struct DuplicateIdDetector {
     /// Foreign writes further apart than this are unrelated.
     window: Duration,
-    signs: u32,
-    /// The heartbeat of the last foreign write, and when it was seen.
-    last: Option<(i64, Instant)>,
+    conflict: Option<Conflict>,
     /// The address in the entry that registration replaced, and the time until which a writer at that address counts as
     /// the earlier process. The age of that entry's heartbeat is ignored, because the update may have been delayed.
     found: Option<(Arc<str>, Instant)>,
@@ -39,7 +54,12 @@ pub(super) struct DuplicateIdDetector {
 
 impl DuplicateIdDetector {
     pub(super) fn new(window: Duration) -> Self {
-        Self { window, signs: 0, last: None, found: None }
+        Self { window, conflict: None, found: None }
+    }
+
+    /// Forgets all evidence.
+    pub(super) fn reset(&mut self) {
+        *self = Self::new(self.window);
     }
 
     /// Records that registration replaced an entry with another address, from a previous run or a live process.
@@ -49,32 +69,25 @@ impl DuplicateIdDetector {
 
     /// Records that another process wrote a newer entry for this instance.
     pub(super) fn record_foreign_write(&mut self, now: Instant, foreign: &Foreign, own: &Instance) -> DuplicateVerdict {
-        let recent = |at: Instant| now.saturating_duration_since(at) <= self.window;
-        let earlier = match &mut self.found {
+        let was_found = match &mut self.found {
             Some((addr, until)) if now <= *until && *addr == foreign.addr => {
                 *until = (*until).max(now + self.window);
                 true
             }
             _ => false,
         };
-        match self.last {
-            Some((timestamp, at)) if recent(at) => self.signs += u32::from(timestamp != foreign.timestamp),
-            _ => self.signs = 1,
-        }
-        self.last = Some((foreign.timestamp, now));
-        DuplicateVerdict { confirmed: self.signs >= MIN_FOREIGN_WRITES, earlier: earlier || comes_later(own, foreign) }
-    }
-}
+        let recent = self.conflict.filter(|known| now.saturating_duration_since(known.last_seen) <= self.window);
+        let conflict = Conflict {
+            writes: recent.map_or(1, |known| known.writes + u32::from(known.timestamp != foreign.timestamp)),
+            first_seen: recent.map_or(now, |known| known.first_seen),
+            last_seen: now,
+            timestamp: foreign.timestamp,
+        };
+        self.conflict = Some(conflict);
 
-/// Returns `true` if this process registered after its rival. Used when this process did not find the rival's entry at
-/// registration.
-///
-/// If the registration times are equal, the process with the greater address counts as later. The exception is when the
-/// tokens are equal too: one process then inherited the other's entry, so this returns `false`.
-fn comes_later(own: &Instance, foreign: &Foreign) -> bool {
-    match own.registered_timestamp.cmp(&foreign.registered_timestamp) {
-        std::cmp::Ordering::Greater => true,
-        std::cmp::Ordering::Less => false,
-        std::cmp::Ordering::Equal => !foreign.same_tokens && own.addr > foreign.addr,
+        let came_later = was_found || own.registered_timestamp > foreign.registered_timestamp;
+        let windows = if own.addr < foreign.addr { MAX_CONFLICT_WINDOWS } else { GREATER_ADDRESS_WINDOWS };
+        let has_lasted = now.saturating_duration_since(conflict.first_seen) >= self.window * windows;
+        DuplicateVerdict { confirmed: conflict.writes >= MIN_FOREIGN_WRITES, yields: came_later || has_lasted }
     }
 }

@@ -4,6 +4,7 @@
 //! inputs, including the random seed, and is deterministic. It changes only the instance's own entry, except when it
 //! removes dead instances.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,13 +17,18 @@ use super::token_conflicts::{Claims, Yield};
 use crate::clock::Now;
 use crate::ring::desc::{Desc, Instance, InstanceState};
 use crate::ring::merge::future_timestamps::{Horizon, MAX_CLOCK_SKEW};
-use crate::ring::tokens::{TokenGenerator, lost_tokens, taken_tokens};
+use crate::ring::name::{NAME_FEATURE, RingName, StoredName};
+use crate::ring::tokens::{TokenGenerator, derived_tokens, lost_tokens, taken_tokens};
 
 /// A change of one instance's entry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Edit {
     /// The instance's id.
     pub id: Arc<str>,
+    /// The ring's key in the store.
+    pub key: Arc<str>,
+    /// The ring's name, if other rings may have its key by accident.
+    pub name: Option<RingName>,
     /// The instance's local copy of its entry. The timestamp is the last one written.
     pub entry: Instance,
     /// The operation to perform.
@@ -63,6 +69,8 @@ pub struct Findings {
     pub held_back: Option<DeferredRemovals>,
     /// Whether a registration found the LEAVING entry of a previous run.
     pub returned: bool,
+    /// If a registration found that the ring has another name, the instance that gave it that name.
+    pub name_holder: Option<Arc<str>>,
 }
 
 /// An entry with this instance's id that another process wrote.
@@ -74,17 +82,17 @@ pub struct Foreign {
     pub timestamp: i64,
     /// The entry's registration time.
     pub registered_timestamp: i64,
-    /// Whether the entry has the same tokens as this instance.
-    pub same_tokens: bool,
+    /// The entry's state.
+    pub state: InstanceState,
 }
 
 impl Foreign {
-    pub(super) fn of(seen: &Instance, own: &Instance) -> Self {
+    pub(super) fn of(seen: &Instance) -> Self {
         Self {
             addr: seen.addr.clone(),
             timestamp: seen.timestamp,
             registered_timestamp: seen.registered_timestamp,
-            same_tokens: seen.tokens == own.tokens,
+            state: seen.state,
         }
     }
 }
@@ -139,6 +147,9 @@ impl Edit {
         // A tombstone does not count as an entry, but the new entry must be newer than it.
         let live = stored.filter(|entry| !entry.state.is_left());
         let mut findings = Findings { foreign: self.foreign(current, live, now), ..Findings::default() };
+        if self.is_replaced(live, findings.foreign.as_ref()) {
+            return Outcome { desc: None, findings };
+        }
         let wanted = match &self.action {
             Action::Unregister => {
                 let removed = live.and(current).map(|current| {
@@ -154,7 +165,18 @@ impl Edit {
                 }
                 _ => return Outcome { desc: None, findings },
             },
-            Action::Register => self.registered(current, live, now, &mut findings),
+            Action::Register => {
+                findings.name_holder = self.name_holder(current, now);
+                let has_other_name = findings.name_holder.is_some();
+                if has_other_name && self.name.is_some_and(|name| !name.is_shared) {
+                    return Outcome { desc: None, findings };
+                }
+                let mut entry = self.registered(current, live, now, &mut findings);
+                if has_other_name {
+                    entry.versions.remove(&NAME_FEATURE);
+                }
+                entry
+            }
             Action::Join { to } => {
                 let mut entry = self.entry.clone();
                 self.give_up(&mut entry, current, now, Yield::ToAll, &mut findings);
@@ -197,7 +219,27 @@ impl Edit {
         }
         // A LEAVING entry belongs to a process that is shutting down.
         let gone = self.action == Action::Register && seen.state == InstanceState::Leaving;
-        (!gone).then(|| Foreign::of(seen, &self.entry))
+        (!gone).then(|| Foreign::of(seen))
+    }
+
+    /// Returns `true` if this edit is part of a leave, and the stored entry belongs to a process that stays.
+    fn is_replaced(&self, live: Option<&Instance>, foreign: Option<&Foreign>) -> bool {
+        let leaves = self.entry.state == InstanceState::Leaving;
+        if !leaves && !matches!(self.action, Action::Unregister | Action::Withdraw) {
+            return false;
+        }
+        let has_other_name = self.name.zip(live).is_some_and(|(name, entry)| name.differs_from(entry));
+        // Before the first write, an entry with another address is usually that of the previous run.
+        let has_written = self.entry.timestamp != 0;
+        has_other_name || (has_written && foreign.is_some_and(|foreign| foreign.state != InstanceState::Leaving))
+    }
+
+    /// If the ring has another name, returns the instance that gave it that name.
+    fn name_holder(&self, current: Option<&Desc>, now: Now) -> Option<Arc<str>> {
+        match self.name?.compare_with_ring(current?, self.heartbeat_timeout, now) {
+            StoredName::Other(id) => Some(id),
+            StoredName::Same | StoredName::Unknown => None,
+        }
     }
 
     /// Gives up the tokens that other live instances claim.
@@ -290,7 +332,7 @@ impl Edit {
         taken.extend(entry.tokens.iter().copied());
         let mut tokens = entry.tokens.to_vec();
         let rng = &mut SmallRng::seed_from_u64(self.seed);
-        tokens.extend(self.generator.generate(missing, (&self.id, entry), current, &taken, rng));
+        tokens.extend(self.generator.generate(missing, &self.key, (&self.id, entry), current, &taken, rng));
         tokens.sort_unstable();
         entry.tokens = tokens.into();
     }
@@ -301,11 +343,15 @@ impl Edit {
         self.top_up(entry, current);
     }
 
-    /// Drops surplus tokens at random. Dropping only the largest would unbalance the ring.
+    /// Drops surplus tokens at random, because dropping only the largest would unbalance the ring. Keeps those that the
+    /// next start would derive.
     fn drop_surplus(&self, entry: &mut Instance) {
         if entry.tokens.len() > self.num_tokens {
             let mut tokens = entry.tokens.to_vec();
             tokens.shuffle(&mut SmallRng::seed_from_u64(self.seed));
+            let derived: BTreeSet<u32> = derived_tokens(&self.key, &self.id).take(self.num_tokens).collect();
+            let (mut tokens, others): (Vec<u32>, Vec<u32>) = tokens.iter().partition(|token| derived.contains(*token));
+            tokens.extend(others);
             tokens.truncate(self.num_tokens);
             tokens.sort_unstable();
             entry.tokens = tokens.into();

@@ -9,7 +9,7 @@ use crate::ring::desc::{Instance, InstanceState};
 impl Lifecycle {
     /// Returns `true` if the instance is ready. For `min_ready_duration`, it must have been ACTIVE, owned at least one
     /// token, had a recent heartbeat and been visible in this node's view of the ring. An earlier process with its id
-    /// must have stopped writing. The instance then stays ready until shutdown.
+    /// must have stopped writing. The instance then stays ready until it leaves the ring or yields its entry.
     #[must_use]
     pub fn is_ready(&self, now: Now) -> bool {
         self.not_ready_reason(now).is_none()
@@ -20,6 +20,9 @@ impl Lifecycle {
     pub fn not_ready_reason(&self, now: Now) -> Option<String> {
         if self.is_leaving() {
             return Some(format!("instance {} is leaving the ring", self.id));
+        }
+        if let Some(reason) = self.standby_reason() {
+            return Some(reason);
         }
         if self.life.ready {
             return None;

@@ -9,6 +9,7 @@ use rand::SeedableRng;
 mod auto_forget;
 mod clocks;
 mod hand_over;
+mod names;
 mod others;
 mod shutdown;
 

@@ -1,20 +1,24 @@
 //! The lifecycle's transitions: choosing the next write and handling its result.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rand::RngExt;
 
 use super::duplicate_id::DuplicateVerdict;
 use super::edit::horizon;
 use super::token_conflicts::Yield;
-use super::{Action, Edit, Findings, Foreign, Lifecycle, MAX_JOIN_BEHIND_WAIT, Output, Phase};
+use super::{Action, Edit, Findings, Foreign, Lifecycle, MAX_JOIN_BEHIND_WAIT, Output, PendingHandOver, Phase};
 use crate::clock::Now;
 use crate::ring::desc::{Desc, Instance, InstanceState};
+use crate::ring::name::{NAME_FEATURE, StoredName};
 
 /// The descriptions of the shutdown writes that can fail.
 const LEAVING_UNWRITTEN: &str =
     "the LEAVING state could not be written to the ring, so other nodes may still send requests to this instance";
 const REMOVAL_UNWRITTEN: &str = "this instance's entry could not be removed and may stay in the ring";
+
+/// The minimum time limit of a repeated hand-over.
+const MIN_REPEATED_HAND_OVER: Duration = Duration::from_secs(1);
 
 impl Lifecycle {
     /// Returns the latest time at which to call [`Lifecycle::handle`] with [`super::Input::Tick`].
@@ -24,6 +28,8 @@ impl Lifecycle {
         let write = match self.life.phase {
             Phase::Finished => return None,
             Phase::Registering | Phase::Leaving { .. } | Phase::Unregistering { .. } => Some(self.last),
+            Phase::Displaced { until, .. } => Some(until),
+            Phase::Refused { is_withdrawn } => (!is_withdrawn).then_some(self.last),
             _ if self.dirty => Some(self.last),
             Phase::Waiting { until } | Phase::Observing { until } => {
                 let until = self.phase_end(until);
@@ -45,8 +51,8 @@ impl Lifecycle {
 
     /// Returns when a phase ends: at `until`, or later while waiting for a hand-over or for `join_behind`.
     fn phase_end(&self, until: Instant) -> Instant {
-        if let Some((_, give_up)) = self.life.hand_over {
-            return until.max(give_up);
+        if let Some(pending) = self.life.hand_over {
+            return until.max(pending.until);
         }
         let behind = self.config.join_behind.as_deref().filter(|_| matches!(self.life.phase, Phase::Waiting { .. }));
         let has_joined = |id: &str| {
@@ -58,17 +64,30 @@ impl Lifecycle {
 
     /// Asks the application to fetch or transfer its data, if hand-over is enabled.
     fn hand_over(&mut self, now: Now, leaving: bool) {
-        self.life.hand_over = self.config.hand_over.map(|longest| (self.life.next_id, now.mono + longest));
-        if let Some((id, _)) = self.life.hand_over {
-            self.life.next_id += 1;
-            self.outputs.push_back(Output::HandOver { id, leaving });
+        if let Some(limit) = self.config.hand_over {
+            self.request_hand_over(now, limit, leaving);
         }
+    }
+
+    fn request_hand_over(&mut self, now: Now, limit: Duration, leaving: bool) {
+        let id = self.life.next_id;
+        self.life.next_id += 1;
+        self.life.hand_over = Some(PendingHandOver { id, limit, until: now.mono + limit });
+        self.outputs.push_back(Output::HandOver { id, leaving });
     }
 
     /// Abandons an unfinished hand-over and reports it as late.
     fn end_hand_over(&mut self) {
         if self.life.hand_over.take().is_some() {
-            self.outputs.push_back(Output::HandOverLate);
+            self.outputs.push_back(Output::HandOverLate { proceeds: true });
+        }
+    }
+
+    /// Repeats a join's hand-over that has timed out. The limit doubles, because the transfer may be slow and not hung.
+    fn repeat_late_hand_over(&mut self, now: Now) {
+        if let Some(late) = self.life.hand_over.filter(|pending| now.mono >= pending.until) {
+            self.outputs.push_back(Output::HandOverLate { proceeds: false });
+            self.request_hand_over(now, late.limit.saturating_mul(2).max(MIN_REPEATED_HAND_OVER), false);
         }
     }
 
@@ -84,6 +103,8 @@ impl Lifecycle {
                 self.life.unwritten = Some(if removes { REMOVAL_UNWRITTEN } else { LEAVING_UNWRITTEN });
                 self.finish();
             }
+            Phase::Observing { .. } if !self.config.joins_without_hand_over => self.repeat_late_hand_over(now),
+            Phase::Displaced { until, .. } if now.mono >= until => self.life.phase = Phase::Registering,
             _ => {}
         }
         if matches!(self.life.phase, Phase::Sleeping { until } if now.mono >= self.phase_end(until)) {
@@ -108,6 +129,8 @@ impl Lifecycle {
         self.retry_at = None;
         let edit = Edit {
             id: self.id.clone(),
+            key: self.key.clone(),
+            name: self.config.name,
             entry: self.life.own.clone(),
             action,
             num_tokens: self.config.num_tokens,
@@ -146,7 +169,8 @@ impl Lifecycle {
             Phase::Leaving { .. } => Some(Action::Publish { forget: None }),
             Phase::Unregistering { .. } if self.life.unregisters => Some(Action::Unregister),
             Phase::Unregistering { .. } => Some(Action::Withdraw),
-            Phase::Finished => None,
+            Phase::Refused { is_withdrawn: false } => Some(Action::Unregister),
+            Phase::Refused { .. } | Phase::Displaced { .. } | Phase::Finished => None,
         }
     }
 
@@ -160,8 +184,18 @@ impl Lifecycle {
             if matches!(self.life.phase, Phase::Unregistering { .. }) {
                 self.life.unwritten = None;
                 self.finish();
+            } else if let Phase::Refused { is_withdrawn } = &mut self.life.phase {
+                *is_withdrawn = true;
             }
             return;
+        }
+        if let (Some(name), Some(holder)) = (&mut self.life.name, findings.name_holder) {
+            name.record(StoredName::Other(holder));
+            let is_refused = name.refusal().is_some();
+            self.follow_name();
+            if is_refused {
+                return;
+            }
         }
         // Every action except removal leaves an entry in the ring. If there is none, it was removed concurrently.
         let Some(stored) = stored.filter(|stored| !stored.state.is_left()) else {
@@ -261,6 +295,11 @@ impl Lifecycle {
         if self.config.forget_after().is_some() {
             self.evidence.observed(now.mono, &desc, &self.id);
         }
+        if let Some(name) = &mut self.life.name {
+            name.observe(&desc, self.config.heartbeat_timeout, now);
+            self.follow_name();
+        }
+        self.watch_rival(now, &desc);
         self.check_own_entry(now, &desc);
         self.life.seen = Some(desc);
         self.check_token_conflicts(now);
@@ -292,24 +331,31 @@ impl Lifecycle {
     /// Handles a write to this instance's entry by another process.
     fn foreign(&mut self, now: Now, foreign: &Foreign) {
         // Ignore the write while registering or shutting down. During a shutdown, it may come from the process that
-        // replaces this one.
+        // replaces this one. A LEAVING entry comes from the process that this one replaces.
         let serves = matches!(self.life.phase, Phase::Waiting { .. } | Phase::Observing { .. } | Phase::Active);
-        if !serves {
+        if !serves || foreign.state == InstanceState::Leaving {
             return;
         }
-        let DuplicateVerdict { confirmed, earlier } =
-            self.rivals.record_foreign_write(now.mono, foreign, &self.life.own);
-        if earlier {
-            self.wait_for_predecessor(now, foreign);
-        }
-        if confirmed {
-            self.outputs.push_back(Output::Rival { addr: foreign.addr.to_string(), earlier });
+        match self.rivals.record_foreign_write(now.mono, foreign, &self.life.own) {
+            DuplicateVerdict { confirmed: true, yields: true } => self.displace(now, foreign),
+            DuplicateVerdict { confirmed: true, .. } => {
+                self.outputs.push_back(Output::Rival { addr: foreign.addr.to_string() });
+            }
+            DuplicateVerdict { yields: true, .. } => self.wait_for_predecessor(now, foreign),
+            DuplicateVerdict { .. } => {}
         }
     }
 
     /// Schedules a rewrite if the entry was changed or removed, as often as [`RepairSchedule`](super::repair::RepairSchedule) allows.
     fn check_own_entry(&mut self, now: Now, desc: &Desc) {
-        let registered = !matches!(self.life.phase, Phase::Registering | Phase::Unregistering { .. } | Phase::Finished);
+        let registered = !matches!(
+            self.life.phase,
+            Phase::Registering
+                | Phase::Displaced { .. }
+                | Phase::Refused { .. }
+                | Phase::Unregistering { .. }
+                | Phase::Finished
+        );
         if !registered {
             return self.repairs.whole();
         }
@@ -325,7 +371,13 @@ impl Lifecycle {
             // A heartbeat newer than the last one written here is from another process, even if the address is the
             // same.
             if moved || (quiet && seen.timestamp > own.timestamp) {
-                self.foreign(now, &Foreign::of(seen, own));
+                self.foreign(now, &Foreign::of(seen));
+                if self.displaced_by().is_some() {
+                    return;
+                }
+            } else if seen.timestamp == own.timestamp && seen.versions.is_empty() {
+                // A peer that predates feature versions drops them whenever it writes the ring, so repairs are futile.
+                self.life.own.versions.remove(&NAME_FEATURE);
             }
         }
         let damaged = match desc.instances.get(&self.id) {
@@ -348,7 +400,9 @@ impl Lifecycle {
             // No write has been started, so there is nothing to remove.
             Phase::Registering if self.life.next_id == 1 => self.finish(),
             // The registration may have been applied even if it was reported as failed.
-            Phase::Registering => self.unregister(now),
+            Phase::Registering | Phase::Refused { is_withdrawn: false } => self.unregister(now),
+            // Any entry belongs to another process.
+            Phase::Displaced { .. } | Phase::Refused { .. } => self.finish(),
             Phase::Waiting { .. } | Phase::Observing { .. } | Phase::Active => {
                 self.set_state(InstanceState::Leaving);
                 self.life.phase = Phase::Leaving { give_up: now.mono + self.shutdown_write_timeout() };

@@ -50,7 +50,7 @@ impl RingInstance {
             registered_timestamp: instance.registered_timestamp,
             read_only: instance.read_only,
             read_only_updated_timestamp: instance.read_only_updated_timestamp,
-            versions: instance.versions.clone(),
+            versions: instance.application_versions().collect(),
             tokens: instance.tokens.clone(),
         }
     }

@@ -31,12 +31,26 @@ fn activation_and_removal_wait_for_the_hand_over() {
     let [_, (last, true)] = hand_overs(&world)[..] else { panic!("{:?}", hand_overs(&world)) };
     world.give(Input::HandedOver(last));
     assert_eq!(world.own().state, Left);
-    assert!(!world.told.contains(&Output::HandOverLate));
+    assert!(!world.told.iter().any(|told| matches!(told, Output::HandOverLate { .. })));
+}
+
+#[test]
+fn a_join_repeats_a_late_hand_over_with_twice_the_limit() {
+    let mut world = World::new(with_hand_over(), Desc::default());
+    world.pass(SECOND * 299);
+    assert_eq!((world.own().state, hand_overs(&world).len()), (Joining, 2));
+    assert!(world.told.contains(&Output::HandOverLate { proceeds: false }));
+    world.pass(SECOND * 2);
+    let [(first, false), _, (last, false)] = hand_overs(&world)[..] else { panic!("{:?}", hand_overs(&world)) };
+    world.give(Input::HandedOver(first));
+    assert_eq!(world.own().state, Joining);
+    world.give(Input::HandedOver(last));
+    assert_eq!(world.own().state, Active);
 }
 
 #[test]
 fn hung_hand_over_times_out_and_is_reported() {
-    let mut world = World::new(with_hand_over(), Desc::default());
+    let mut world = World::new(LifecycleConfig { joins_without_hand_over: true, ..with_hand_over() }, Desc::default());
     world.pass(SECOND * 99);
     assert_eq!(world.own().state, Joining);
     world.pass(SECOND * 2);
@@ -44,7 +58,7 @@ fn hung_hand_over_times_out_and_is_reported() {
     world.give(Input::Shutdown);
     world.pass(SECOND * 101);
     assert_eq!(world.own().state, Left);
-    assert_eq!(world.told.iter().filter(|told| **told == Output::HandOverLate).count(), 2);
+    assert_eq!(world.told.iter().filter(|told| **told == Output::HandOverLate { proceeds: true }).count(), 2);
 }
 
 #[test]

@@ -11,9 +11,9 @@ fn redrawn(world: &World) -> Vec<SurrenderedTokens> {
     world.told.iter().filter_map(given_up).collect()
 }
 
-fn rivals(world: &World) -> Vec<(String, bool)> {
+fn rivals(world: &World) -> Vec<String> {
     let rival = |told: &Output| match told {
-        Output::Rival { addr, earlier } => Some((addr.clone(), *earlier)),
+        Output::Rival { addr } => Some(addr.clone()),
         _ => None,
     };
     world.told.iter().filter_map(rival).collect()
@@ -139,7 +139,13 @@ fn an_instance_without_tokens_joins_again_with_hand_over_when_they_become_free()
     use crate::ring::tokens::{TokenGenerator, spread_tokens};
     let generator = TokenGenerator::Spread { instance: 1, zone: 0 };
     let wanted = spread_tokens(1, 0);
-    let config = LifecycleConfig { generator, num_tokens: 512, hand_over: Some(SECOND), ..config() };
+    let config = LifecycleConfig {
+        generator,
+        num_tokens: 512,
+        hand_over: Some(SECOND),
+        joins_without_hand_over: true,
+        ..config()
+    };
     let mut world = World::new(config, ring([("old", entry(Active, 500, &wanted))]));
     world.pass(SECOND * 2);
     world.observe();
@@ -173,11 +179,11 @@ fn repeated_overwrites_report_a_duplicate_id_and_identify_the_later_process() {
     };
     let mut world = World::running(config());
     steal(&mut world);
-    assert_eq!(rivals(&world), [], "one overwrite may be a restart at a new address");
+    assert_eq!(rivals(&world), [""; 0], "one overwrite may be a restart at a new address");
     world.pass(SECOND * 2);
     assert_eq!(&*world.own().addr, "me:1");
     steal(&mut world);
-    assert_eq!(rivals(&world).first(), Some(&("rival:1".to_owned(), false)));
+    assert_eq!(rivals(&world).first(), Some(&"rival:1".to_owned()));
 
     // The other process was there first and keeps running. Delayed heartbeats may have made it look dead.
     for timestamp in [995, 5] {
@@ -189,7 +195,7 @@ fn repeated_overwrites_report_a_duplicate_id_and_identify_the_later_process() {
             steal(&mut world);
             world.pass(SECOND * 3);
         }
-        assert_eq!(rivals(&world).first(), Some(&("rival:1".to_owned(), true)), "{:?}", world.told);
+        assert_eq!(world.core.displaced_by(), Some("rival:1"), "{:?}", world.told);
     }
 
     // After a restart, a new process takes over the id from an address that this instance never had.
@@ -200,7 +206,7 @@ fn repeated_overwrites_report_a_duplicate_id_and_identify_the_later_process() {
         steal(&mut world);
         world.pass(SECOND * 3);
     }
-    assert_eq!(rivals(&world).first(), Some(&("rival:1".to_owned(), false)), "{:?}", world.told);
+    assert_eq!(rivals(&world).first(), Some(&"rival:1".to_owned()), "{:?}", world.told);
 }
 
 #[test]
@@ -218,12 +224,7 @@ fn duplicate_id_seen_only_via_push_pull_is_detected_despite_a_short_heartbeat_ti
             world.store.instances.insert("me".into(), stolen);
             world.observe();
         }
-        assert_eq!(
-            rivals(&world).contains(&("rival:1".to_owned(), true)),
-            told,
-            "{propagation_delay:?}: {:?}",
-            world.told
-        );
+        assert_eq!(world.core.displaced_by().is_some(), told, "{propagation_delay:?}: {:?}", world.told);
     }
 }
 
@@ -248,7 +249,7 @@ fn address_change_and_stale_copies_are_not_reported_as_duplicate_ids() {
         world.pass(SECOND * 6);
         assert_eq!((world.own().state, &*world.own().addr), (Active, "me:1"));
     }
-    assert_eq!(rivals(&world), []);
+    assert_eq!(rivals(&world), [""; 0]);
 }
 
 #[test]
@@ -260,5 +261,107 @@ fn duplicate_id_with_the_same_address_is_reported() {
         world.observe();
         world.pass(SECOND * 6);
     }
-    assert_eq!(rivals(&world).first(), Some(&("me:1".to_owned(), false)));
+    assert_eq!(rivals(&world).first(), Some(&"me:1".to_owned()));
+}
+
+#[test]
+fn a_restart_derives_the_same_tokens_and_skips_taken_ones() {
+    let start = |key: &str, store| {
+        let mut world = World::new(LifecycleConfig { key: key.into(), ..config() }, store);
+        world.pass(SECOND);
+        world.own().tokens.to_vec()
+    };
+    let first = start("a", Desc::default());
+    assert!(start("b", Desc::default()).iter().all(|token| !first.contains(token)));
+    let second = start("a", ring([("other", entry(Active, 1000, &first[..1]))]));
+    assert_eq!(second.len(), 4);
+    assert_eq!(first.iter().map(|token| second.contains(token)).collect::<Vec<_>>(), [false, true, true, true]);
+
+    // A lower token count keeps the tokens that a later start derives.
+    let more: Vec<u32> = crate::ring::tokens::derived_tokens("a", "me").take(64).collect();
+    assert_eq!(start("a", ring([("me", entry(Leaving, 990, &more))])), first);
+}
+
+/// Returns a process of the instance `me` at this address, which starts in `store`.
+fn process(addr: &str, store: Desc) -> World {
+    let config = LifecycleConfig { addr: addr.into(), ..config() };
+    let mut world = World::new(config.clone(), store);
+    world.core = Lifecycle::new(config, SmallRng::seed_from_u64(crate::ring::key_hash(addr).into()), world.now);
+    world
+}
+
+/// Runs the processes for some seconds, and merges their stores in each. Returns the addresses of those that wrote.
+pub(super) fn run_together(worlds: &mut [World], seconds: u32) -> Vec<String> {
+    worlds.iter_mut().for_each(|world| world.edits.clear());
+    for _ in 0..seconds {
+        let mut joined = Desc::default();
+        for world in &mut *worlds {
+            world.pass(SECOND);
+            joined.join(&world.store, world.now);
+        }
+        for world in &mut *worlds {
+            world.store = joined.clone();
+            world.observe();
+        }
+    }
+    let writers = worlds.iter().filter(|world| !world.edits.is_empty());
+    writers.map(|world| world.core.entry().addr.to_string()).collect()
+}
+
+/// Returns a process at `b:1`, and one at `a:1` that has started later and has yielded.
+fn twins() -> [World; 2] {
+    let mut first = process("b:1", Desc::default());
+    first.pass(Duration::ZERO);
+    let second = process("a:1", first.store.clone());
+    let mut worlds = [first, second];
+    run_together(&mut worlds, 20);
+    assert_eq!(run_together(&mut worlds, 600), ["b:1"]);
+    assert_eq!(worlds[1].core.displaced_by(), Some("b:1"));
+    assert!(worlds[0].core.is_ready(worlds[0].now) && !worlds[1].core.is_ready(worlds[1].now));
+    worlds
+}
+
+#[test]
+fn the_later_twin_waits_and_takes_over_when_the_earlier_one_leaves_or_dies() {
+    let mut worlds = twins();
+    let tokens = worlds[0].own().tokens.clone();
+    worlds[0].give(Input::Shutdown);
+    run_together(&mut worlds, 2);
+    assert_eq!((&*worlds[1].own().addr, worlds[1].own().state, &worlds[1].own().tokens), ("a:1", Active, &tokens));
+
+    let mut worlds = twins();
+    run_together(&mut worlds[1..], 45);
+    assert_eq!((&*worlds[1].own().addr, &worlds[1].own().tokens), ("a:1", &tokens));
+    assert!(worlds[1].core.is_ready(worlds[1].now));
+}
+
+#[test]
+fn a_waiting_twin_leaves_the_entry_alone_at_shutdown() {
+    let [_, mut second] = twins();
+    second.give(Input::Shutdown);
+    assert!(second.core.is_finished() && second.edits.is_empty());
+}
+
+#[test]
+fn one_twin_yields_if_neither_came_later() {
+    for other in ["a:1", "b:1"] {
+        let mut worlds = [process("b:1", Desc::default()), process(other, Desc::default())];
+        // Equal seeds would give two processes at one address the same heartbeats.
+        worlds[1].core.rng = SmallRng::seed_from_u64(7);
+        run_together(&mut worlds, 300);
+        assert_eq!(run_together(&mut worlds, 600), [other]);
+    }
+}
+
+#[test]
+fn a_leaving_process_leaves_the_entry_to_its_replacement() {
+    let mut old = World::running(LifecycleConfig { final_sleep: SECOND * 30, ..config() });
+    old.give(Input::Shutdown);
+    let mut worlds = [process("new:1", old.store.clone()), old];
+    for _ in 0..40 {
+        run_together(&mut worlds, 1);
+        assert!(worlds.iter().all(|world| &*world.own().addr == "new:1" && world.own().state == Active));
+    }
+    assert!(worlds[1].core.is_finished() && worlds[1].core.unwritten().is_none());
+    assert_eq!(rivals(&worlds[0]), [""; 0]);
 }
