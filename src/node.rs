@@ -50,6 +50,7 @@ mod retries;
 mod ring;
 mod shutdown;
 mod status;
+mod value_guard;
 mod verdict;
 mod wait;
 
@@ -145,7 +146,7 @@ pub struct Node {
     system: Arc<System>,
     /// The node stops when the last clone of this sender is dropped.
     commands: tokio::sync::mpsc::UnboundedSender<Command>,
-    store: SharedStore,
+    store: Arc<bound_store::NodeBoundStore>,
     writer: Arc<OnceLock<Writer>>,
 }
 

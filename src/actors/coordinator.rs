@@ -17,6 +17,7 @@ use actix::{
 };
 use annulus_core::guide::{Adopted, Chain};
 use annulus_core::kv::KeyChange;
+use annulus_core::migration::gate_table::DISKS;
 use annulus_core::swim::Member;
 
 use self::gates::CHECK_INTERVAL;
@@ -126,7 +127,8 @@ impl Guide {
         }
         let GuideShared { own, members, mirror, .. } = &*self.shared;
         let rings = self.shared.rings();
-        let besides = gates::closed_gates(own, rings, &members.load(), mirror, state.follower().is_canary(own));
+        let mut besides = gates::closed_gates(own, rings, &members.load(), mirror, state.follower().is_canary(own));
+        besides.extend(gates::disk_objection(&self.shared, &state).map(|objection| (DISKS, objection)));
         state.set_comparison(*mirror.progress.borrow());
         state.acknowledge(&status, &besides, self.shared.env.now())
     }

@@ -26,6 +26,7 @@ use bytes::Bytes;
 
 use self::backlog::{Backlog, Job};
 use self::shared::GossipShared;
+use super::membership::seed_tracker::Isolation;
 use super::membership::shared::MembershipShared;
 use super::protocol::{
     Barrier, EncodeState, MembersChanged, RearmTimer, RebroadcastOwn, RemoteState, UserMessages, drillable,
@@ -76,6 +77,10 @@ impl Gossip {
         self.update_members();
         self.update_disk();
         let now = self.shared.now();
+        let was_isolated = *self.membership.seed_tracker.isolation.borrow() == Isolation::Ending;
+        if was_isolated {
+            self.transfers.end_isolation(now);
+        }
         let mut store = self.shared.store();
         let status = self.transfers.step(now, &mut store).then(|| self.transfers.status(now, &store));
         let sending = self.shared.publish(&mut store);
@@ -94,6 +99,9 @@ impl Gossip {
             while let Some(result) = self.transfers.poll_reviewed() {
                 self.reviews.complete(result.id, result);
             }
+        }
+        if was_isolated {
+            self.membership.seed_tracker.isolation.send_replace(Isolation::None);
         }
         if let Some(sending) = sending {
             let shared = self.shared.clone();

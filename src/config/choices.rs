@@ -16,6 +16,11 @@ const RECORDED: [&str; 6] = [
     "rings[].key",
 ];
 
+/// Returns `true` if writing this dotted key counts as a decision.
+pub(super) fn is_recorded(key: &str) -> bool {
+    RECORDED.contains(&key.replace(|c: char| c.is_ascii_digit(), "").as_str())
+}
+
 /// The recorded settings that a source or the builder has set, by their dotted keys, such as `rings[0].key`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Choices(BTreeSet<String>);
@@ -23,7 +28,6 @@ pub(crate) struct Choices(BTreeSet<String>);
 impl Choices {
     /// Collects the recorded settings that do not come from a default.
     pub(super) fn of(origins: &BTreeMap<String, Origin>) -> Self {
-        let is_recorded = |key: &str| RECORDED.contains(&key.replace(|c: char| c.is_ascii_digit(), "").as_str());
         let chosen = origins.iter().filter(|(key, origin)| **origin != Origin::Default && is_recorded(key));
         Self(chosen.map(|(key, _)| key.clone()).collect())
     }
@@ -34,7 +38,6 @@ impl Choices {
     }
 
     /// Returns `true` if the user has set `key`, even to its default.
-    #[allow(dead_code)]
     pub(crate) fn contains(&self, key: &str) -> bool {
         self.0.contains(key)
     }

@@ -17,7 +17,7 @@ use serde::{Deserialize as _, Deserializer, Serialize};
 use self::erased::Protections;
 use self::expand_env::Variables;
 use self::layer::{ConfigLayer, CustomStores};
-use super::choices::Choices;
+use super::choices::{Choices, is_recorded};
 use super::error::{ConfigError, ConfigProblem, FileError, Origin};
 use super::text;
 use super::validate::{self, duplicates};
@@ -320,12 +320,19 @@ impl Loaded {
     }
 
     /// Returns the effective configuration as YAML, with each value's origin in a comment and secrets masked.
+    ///
+    /// A default that would count as a decision if it were written in a file is commented out.
     #[must_use]
     pub fn to_yaml(&self) -> String {
         let rows = self.rows();
-        let rows = rows.iter().map(|row| (row.key.as_str(), row.value.to_string(), row.origin.to_string()));
-        let rows: Vec<_> = rows.collect();
-        yaml_writer::yaml(rows.iter().map(|(key, value, origin)| Line::Key(key, value, origin)))
+        let values: Vec<_> = rows.iter().map(|row| row.value.to_string()).collect();
+        let origins: Vec<_> = rows.iter().map(|row| row.origin.to_string()).collect();
+        yaml_writer::yaml(rows.iter().zip(&values).zip(&origins).map(|((row, value), origin)| {
+            match row.origin == Origin::Default && is_recorded(&row.key) {
+                true => Line::Inactive(&row.key, value, origin),
+                false => Line::Key(&row.key, value, origin),
+            }
+        }))
     }
 }
 

@@ -6,6 +6,8 @@ use annulus_core::escape::{is_hidden, printable};
 pub(super) enum Line<'a> {
     /// A dotted key such as `rings[0].name`, its value as YAML, and a trailing comment.
     Key(&'a str, &'a str, &'a str),
+    /// Like `Key`, but commented out. It must not be the first key of a list item.
+    Inactive(&'a str, &'a str, &'a str),
     /// A section or list item, and a comment to place inside it.
     Comment(&'a str, &'a str),
 }
@@ -15,9 +17,9 @@ pub(super) fn yaml<'a>(lines: impl IntoIterator<Item = Line<'a>>) -> String {
     let mut out = String::new();
     let mut open: Vec<String> = Vec::new();
     for line in lines {
-        let (Line::Key(path, ..) | Line::Comment(path, _)) = &line;
+        let (Line::Key(path, ..) | Line::Inactive(path, ..) | Line::Comment(path, _)) = &line;
         let mut path: Vec<String> = path.replace('[', ".[").split('.').map(str::to_owned).collect();
-        let name = if let Line::Key(..) = line { path.pop().unwrap_or_default() } else { String::new() };
+        let name = if let Line::Comment(..) = line { String::new() } else { path.pop().unwrap_or_default() };
         path.retain(|part| !part.is_empty());
         let common = open.iter().zip(&path).take_while(|(a, b)| a == b).count();
         let mut dash = false;
@@ -32,6 +34,9 @@ pub(super) fn yaml<'a>(lines: impl IntoIterator<Item = Line<'a>>) -> String {
         let indent = "  ".repeat(path.len());
         match line {
             Line::Comment(_, text) => comment(&printable(text), &indent, &mut out),
+            Line::Inactive(_, value, comment) => {
+                out.push_str(&format!("{indent}# {name}: {}  # {}\n", escaped(value), printable(comment)));
+            }
             Line::Key(_, value, comment) => {
                 let lead = if dash { format!("{}- ", "  ".repeat(path.len() - 1)) } else { indent };
                 let comment = if comment.is_empty() { String::new() } else { format!("  # {}", printable(comment)) };

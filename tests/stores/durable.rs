@@ -1,6 +1,7 @@
 //! Values in gossip survive a stop of all nodes, whatever state their disks are in.
 
 mod confirming;
+mod defaults;
 mod devices;
 mod doubts;
 mod files;
@@ -74,7 +75,6 @@ impl Fleet {
         let builder = Cluster::builder(nodes).seed(nodes as u64).configure(move |number, config| {
             config.rings[0].num_tokens = 4;
             config.node.data_dir = root.join(number.to_string()).display().to_string();
-            config.memberlist.durable = true;
             config.memberlist.left_ingesters_timeout = MINUTE;
             config.memberlist.obsolete_entries_timeout = MINUTE;
             config.memberlist.removal_window = WINDOW;
@@ -225,9 +225,9 @@ fn a_node_whose_limits_are_too_small_for_its_disk_says_so_and_loses_nothing() {
 
 #[test]
 fn the_setting_needs_a_data_dir() {
-    let mut config = Config::default();
-    config.memberlist.durable = true;
-    let error = config.validate().unwrap_err().to_string();
+    let loader = Config::loader().set("node.id=a");
+    assert!(loader.clone().load().is_ok());
+    let error = loader.set("memberlist.durable=true").load().unwrap_err().to_string();
     assert!(error.contains("memberlist.durable") && error.contains("node.data_dir"), "{error}");
 }
 

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::guide::{RingGates, RingObservation};
-use annulus_core::migration::Objection;
+use annulus_core::guide::{Coordinator, RingGates, RingObservation, Stage};
+use annulus_core::migration::data_loss::DiskCheck;
 use annulus_core::migration::gate_table::READY;
+use annulus_core::migration::{Objection, Side};
 use annulus_core::ring::Snapshot;
 use parking_lot::Mutex;
 
+use super::shared::GuideShared;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::members::Members;
 use crate::actors::migration::mirror::shared::MirrorShared;
@@ -48,4 +50,25 @@ pub(super) fn closed_gates(
     let problem = mirror.events.current_problems().into_iter().find(|problem| problem.severity == Severity::NotReady);
     closed.extend(problem.map(|problem| (READY, Objection::NotReady { problem: problem.to_string() })));
     closed
+}
+
+/// Evaluates the gate `disks`.
+pub(super) fn disk_objection(shared: &GuideShared, state: &Coordinator) -> Option<Objection> {
+    if !shared.needs_disks || !shared.gossip.contents.has_values() {
+        return None;
+    }
+    let members = shared.members.load();
+    let mut check = DiskCheck {
+        members: &members.list,
+        from: shared.mirror.config.name(Side::A),
+        to: shared.mirror.config.name(Side::B),
+        has_flipped: shared.mirror.view.load().primary == Side::B,
+        is_development: shared.is_development,
+    };
+    if let Some((_, epoch)) = state.target() {
+        check.from = epoch.from;
+        check.to = epoch.to;
+        check.has_flipped = epoch.stage >= Stage::Flipped;
+    }
+    check.objection()
 }

@@ -21,6 +21,7 @@ use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::config::ReadyWithoutSeeds;
+use crate::task::watch;
 
 /// Maximum seed problems reported individually.
 const MAX_PROBLEMS: usize = 32;
@@ -86,6 +87,18 @@ pub(crate) enum JoinPhase {
     Over,
 }
 
+/// Whether a lack of seeds keeps the node from serving the application's values.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Isolation {
+    /// It does not.
+    #[default]
+    None,
+    /// The node is not ready. Contains the text of the problem `alone`.
+    Unready(String),
+    /// The node has just met a member, and the gossip actor has yet to resume catching up.
+    Ending,
+}
+
 /// A seed name and its current addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SeedName {
@@ -119,6 +132,7 @@ pub(crate) struct SeedContext<'a> {
 pub(crate) struct SeedTracker {
     readiness: ReadyWithoutSeeds,
     book: Mutex<State>,
+    pub(crate) isolation: watch::Sender<Isolation>,
 }
 
 #[derive(Debug, Default)]
@@ -168,7 +182,8 @@ impl Contacted {
 impl SeedTracker {
     pub(crate) fn new(names: &[String], readiness: ReadyWithoutSeeds) -> Self {
         let names = names.iter().map(|name| SeedName { name: name.clone(), ..SeedName::default() }).collect();
-        Self { readiness, book: Mutex::new(State { names, ..State::default() }) }
+        let book = Mutex::new(State { names, ..State::default() });
+        Self { readiness, book, isolation: watch::Sender::default() }
     }
 
     fn book(&self) -> MutexGuard<'_, State> {
@@ -266,6 +281,7 @@ impl SeedTracker {
             }
         }
         found.truncate(MAX_PROBLEMS);
+        let mut unready = None;
         if !has_peers {
             let severity = match (self.readiness, book.phase) {
                 (ReadyWithoutSeeds::Never, _) => Severity::NotReady,
@@ -273,8 +289,10 @@ impl SeedTracker {
                 (ReadyWithoutSeeds::AfterRetries | ReadyWithoutSeeds::Always, _) => Severity::Warning,
             };
             let text = alone(&seeds, book.had_peers, self.readiness, severity);
+            unready = (severity == Severity::NotReady).then(|| text.clone());
             found.push((ProblemCode::Alone, context.own.to_owned(), severity, text));
         }
+        self.update_isolation(unready, has_peers);
         let now: BTreeSet<_> = found.iter().map(|(code, subject, ..)| (*code, subject.clone())).collect();
         for (code, subject) in book.reported.difference(&now) {
             events.clear(*code, subject);
@@ -283,6 +301,19 @@ impl SeedTracker {
             events.raise(code, &subject, severity, text);
         }
         book.reported = now;
+    }
+
+    fn update_isolation(&self, unready: Option<String>, has_peers: bool) {
+        self.isolation.send_if_modified(|isolation| {
+            let next = match unready {
+                Some(text) => Isolation::Unready(text),
+                None if has_peers && *isolation != Isolation::None => Isolation::Ending,
+                None => Isolation::None,
+            };
+            let is_change = *isolation != next;
+            *isolation = next;
+            is_change
+        });
     }
 }
 

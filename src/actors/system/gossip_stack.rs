@@ -153,7 +153,7 @@ pub(super) fn start_gossip(
         observer,
         mirroring,
         removals,
-        durable: config.memberlist.durable.then(|| Durable::new(&config.node.id)),
+        durable: config.has_disk().then(|| Durable::new(&config.node.id)),
         may_lack_values: config.kv.is_multi(),
         confirms_absence: compact,
         keyless_tombstones: own_types,
@@ -189,7 +189,7 @@ pub(super) fn start_gossip(
         GossipShared::new(&config.node.id, store_config, notifying, codecs.clone(), events.clone(), senders);
     gossip_shared.announce.get_or_init(|| membership.clone().recipient());
     #[cfg(feature = "durable")]
-    if config.memberlist.durable {
+    if config.has_disk() {
         gossip_shared.disk.get_or_init(|| super::disk_setup::start_disk(spawner, config, &env, &gossip));
     }
     let gossip_shared = Arc::new(gossip_shared);

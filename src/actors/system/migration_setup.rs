@@ -125,6 +125,8 @@ pub(super) fn start_guide(
         servers,
         gossip_store: gossip.client.clone(),
         gossip: gossip.store.clone(),
+        needs_disks: config.memberlist.durable,
+        is_development: config.is_development(),
         rings: OnceLock::new(),
         beacon_interval: config
             .rings

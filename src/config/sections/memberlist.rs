@@ -2,6 +2,8 @@
 //!
 //! Keys are named as in Mimir and Loki where those have the same setting, so that operators can copy their values.
 
+mod disk;
+
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
@@ -247,9 +249,9 @@ section! {
         /// for longer can bring them back. The lowest value of any member applies. 0s turns it off.
         #[serde(with = "units::duration")]
         pub removal_window: Duration = Duration::from_secs(7 * 24 * 3600),
-        /// Keeps the application's values in node.data_dir, so that they survive a stop of all nodes. Needs the Cargo
-        /// feature durable.
-        pub durable: bool,
+        /// Keeps gossip's values in node.data_dir, if that is set. If no member has a disk, writes are refused and a
+        /// seal waits. false accepts that a stop of all nodes loses the values.
+        pub durable: bool = true,
         /// Maximum keys in the gossip store, including recent deletions. Further keys are rejected and reported as a
         /// problem. Higher values allow more memory use.
         #[at_least(1)]

@@ -102,7 +102,7 @@ fn files(config: &Config) -> Files {
     files.add("kv.consul.acl_token_file", &config.kv.consul.acl_token_file, Sharing::Exclusive);
     files.add("kv.etcd.password_file", &config.kv.etcd.password_file, Sharing::Exclusive);
     if !config.node.data_dir.is_empty() {
-        let values = config.memberlist.durable.then(|| crate::config::VALUES_FILE.to_owned());
+        let values = config.has_disk().then(|| crate::config::VALUES_FILE.to_owned());
         for name in [CACHE_FILE.to_owned(), format!("{CACHE_FILE}.tmp")].into_iter().chain(values) {
             let path = Path::new(&config.node.data_dir).join(name);
             files.0.push(File { key: "node.data_dir".to_owned(), path, sharing: Sharing::Exclusive });

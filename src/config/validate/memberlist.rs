@@ -28,17 +28,12 @@ pub(super) fn problems(m: &MemberlistConfig, found: &mut Problems) {
     super::tls::problems(m, found);
 }
 
-/// Checks what a disk needs.
+/// Checks that a node for which the user has requested a disk can use one.
 pub(super) fn durability(config: &Config, found: &mut Problems) {
-    let memberlist = &config.memberlist;
-    let mut check = |holds: bool, reason: &str| found.check(holds || !memberlist.durable, "memberlist.durable", reason);
-    check(cfg!(feature = "durable"), "is true, but this program was built without the feature `durable`");
-    check(!config.node.data_dir.is_empty(), "is true, but node.data_dir is not set; set it to a persistent directory");
-    check(!config.node.observer, "is true, but an observer (node.observer) passes on no values; turn one of them off");
-    check(
-        memberlist.compact_gossip || !memberlist.own_types_to_all,
-        "is true, but other members cannot recognize this node; turn compact_gossip on or own_types_to_all off",
-    );
+    let is_requested = config.memberlist.durable && config.choices.contains("memberlist.durable");
+    for obstacle in config.disk_obstacles() {
+        found.check(!is_requested, "memberlist.durable", &format!("is true, but {obstacle}"));
+    }
 }
 
 /// Checks the advertised address, the seeds and the allowed networks.

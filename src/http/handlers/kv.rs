@@ -22,6 +22,7 @@ use serde::Serialize;
 use serde_json::Value as Json;
 
 use super::json_form::JsonForm;
+use crate::actors::gossip::catch_up::Keys;
 use crate::config::JSON_PREFIX;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
@@ -71,7 +72,10 @@ pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
             return Err(ApiError::bad_request("deleted needs application=true, and cannot be combined with watch"));
         }
         (true, true) => return Err(ApiError::bad_request("watch and application cannot be combined")),
-        (true, false) => return watch(&call, without_placeholder(store.watch_prefix(prefix), prefix)),
+        (true, false) => {
+            call.node().check_watchable(Keys::Prefix(prefix))?;
+            return watch(&call, without_placeholder(store.watch_prefix(prefix), prefix));
+        }
         (false, _) if call.flag("raw")? => return Err(ApiError::bad_request("raw needs a key, or watch=true")),
         (false, true) if call.flag("deleted")? => application::deleted_keys(call.node(), prefix),
         (false, true) => application::keys(call.node(), prefix).await?,
@@ -86,6 +90,7 @@ pub(crate) async fn get(call: Call) -> Result<Response, ApiError> {
     let key = call.name("key");
     if call.flag("watch")? {
         codec(call.node(), key)?;
+        call.node().check_watchable(Keys::One(key))?;
         let store = call.node().store();
         return watch(&call, store.watch_key(key));
     }

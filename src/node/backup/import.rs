@@ -190,7 +190,10 @@ impl Node {
             }
             value = raw.written_to(LwwMap::new(), self.now());
         }
-        Stores::of(self)?.run(|stores| Import { stores, key: record.key.clone(), value, options, copies }.run()).await
+        // This fails at once while the primary is unknown, whereas the check would wait.
+        let stores = Stores::of(self)?;
+        self.check_writable(&record.key).await?;
+        stores.run(|stores| Import { stores, key: record.key.clone(), value, options, copies }.run()).await
     }
 
     fn decode_record(&self, Record { key, codec: id, value }: &Record) -> Result<Value, BackupFailure> {

@@ -170,6 +170,14 @@ impl Transfers {
         }
     }
 
+    /// Catches up again, because a node that has served no values for lack of seeds has met its first members.
+    pub fn end_isolation(&mut self, now: Now) {
+        self.has_input = true;
+        if !self.leaving {
+            self.replicas.values_mut().for_each(|replica| replica.resume_catching_up(now.mono));
+        }
+    }
+
     /// Forgets the requests in flight, whose responses were lost in a crash of the caller.
     pub fn restart(&mut self) {
         self.has_input = true;

@@ -145,6 +145,9 @@ gates! {
         "Start the node, and check its `migration.enabled` and its stores", overridable: false;
     READY = "ready", Coordinator, &[Mirror, Backfill, Flip, Soak, Seal, Finish],
         "`/ready` reports that the node is ready", "Run `annulus problems`";
+    DISKS = "disks", Coordinator, &[Flip, Seal],
+        "Values in gossip will have a disk, or `memberlist.durable` is `false`",
+        "[Give the nodes a `node.data_dir`](durability.md#without-a-disk)";
     "islands", Ring(RingGates::islands), &[Mirror, Backfill, Flip, Seal],
         "Every instance that sends heartbeats is in this node's gossip cluster", "Repair the network partition";
     STEADY = "steady", Ring(RingGates::steady), &[Flip],

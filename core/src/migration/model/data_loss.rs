@@ -5,14 +5,66 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::swim::{Member, Trailer};
+use super::objection::Objection;
+use crate::kv::{StoreKind, StoreName};
+use crate::swim::{Durable, Member, Trailer};
+use crate::wire::MemberState;
 use crate::wording::list;
 
 /// Maximum number of nodes or prefixes named in a reason.
 const MAX_NAMED: usize = 10;
 
-const REMEDY: &str = "Set memberlist.durable: true and node.data_dir on every node, and restart the nodes one at a \
+const REMEDY: &str = "Give every node a node.data_dir and leave memberlist.durable on, and restart the nodes one at a \
                       time. Fix any disk_failed problem";
+
+fn disk_of(member: &Member) -> Option<Durable> {
+    Trailer::of(&member.announced)?.durable
+}
+
+/// Returns `true` if a member that has not left keeps values on disk. Unreachable members and failed disks count, so
+/// that a fault does not stop writes.
+#[must_use]
+pub fn has_disk(members: &[Arc<Member>]) -> bool {
+    members.iter().any(|member| member.state != MemberState::Left && disk_of(member).is_some())
+}
+
+/// The evidence for the gate `disks`, on a node that holds values and has not turned `memberlist.durable` off.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskCheck<'a> {
+    /// The known members, including this node.
+    pub members: &'a [Arc<Member>],
+    /// The migration's old store.
+    pub from: StoreName,
+    /// The migration's new store.
+    pub to: StoreName,
+    /// Whether the flip is over, so that the seal comes next.
+    pub has_flipped: bool,
+    /// Whether the node is in development mode, where writes need no disk.
+    pub is_development: bool,
+}
+
+impl DiskCheck<'_> {
+    /// Returns the objection to the next step.
+    #[must_use]
+    pub fn objection(&self) -> Option<Objection> {
+        if self.to != StoreKind::Memberlist {
+            return None;
+        }
+        let works = |member: &Arc<Member>| member.is_live() && disk_of(member).is_some_and(|disk| !disk.has_failed);
+        let consequence = if self.has_flipped {
+            let is_loss = self.from != StoreKind::InMemory && !self.members.iter().any(works);
+            is_loss.then_some("after the seal a stop of all nodes would lose the values")?
+        } else {
+            let is_outage = !self.is_development && !has_disk(self.members);
+            is_outage.then_some("after the flip writes of values would be refused")?
+        };
+        let reason = format!(
+            "no member has a working disk, so {consequence}. Give the nodes a node.data_dir, or set \
+             memberlist.durable: false to keep values only in memory"
+        );
+        Some(Objection::Violated { reason })
+    }
+}
 
 /// A warning that a stop of all nodes can lose the application's values once they are only in gossip.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

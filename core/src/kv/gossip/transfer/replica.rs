@@ -193,8 +193,8 @@ impl Replica {
         }
     }
 
-    /// Holds back operations again, because a node that started alone has found a member with more keys.
-    fn resume_catching_up(&mut self, now: Instant) {
+    /// Holds back operations again, because a node that started alone has found a member that may have more keys.
+    pub(super) fn resume_catching_up(&mut self, now: Instant) {
         if self.local.standing == Standing::Unchecked {
             self.local.standing = Standing::CatchingUp;
             self.progress_at = now;
