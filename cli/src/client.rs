@@ -57,7 +57,7 @@ pub(crate) struct NodeArgs {
     #[arg(long, global = true, env = "ANNULUS_CA_CERT", hide_env_values = true, value_name = "FILE")]
     ca_cert: Option<PathBuf>,
 
-    /// File containing the admin token. A node that has a token requires it for every change.
+    /// File containing the admin token. A node that has a token requires it for changes and for reading values.
     #[arg(long, global = true, env = "ANNULUS_TOKEN_FILE", hide_env_values = true, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }

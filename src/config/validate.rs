@@ -206,9 +206,6 @@ fn http(http: &HttpConfig, found: &mut Problems) {
         };
         found.add(missing, format!("is not set, but {there} is; set both or neither"));
     }
-    if http.protect_values && http.admin_token_file.is_empty() {
-        found.add("http.protect_values", "needs a token, but http.admin_token_file is not set".to_owned());
-    }
     let advertise = &http.advertise;
     let url = advertise.split_once("://").filter(|(scheme, _)| ["http", "https"].contains(scheme));
     let valid = |rest: &str| {

@@ -23,8 +23,8 @@ use crate::node::Node;
 /// Returns a router with the node's pages and API. Mount it under any path with [`Router::nest_service`]. Do not use
 /// `nest`, which does not route the trailing slash that the overview page's links need.
 ///
-/// axum does not expose its listening address, so changes always need the admin token (`http.admin_token_file`), even
-/// from this host.
+/// axum does not expose its listening address, so changes and reads of values need the admin token
+/// (`http.admin_token_file`), even from this host.
 ///
 /// ```no_run
 /// # async fn example(node: annulus::Node) -> std::io::Result<()> {

@@ -71,8 +71,8 @@ impl Call {
     /// Returns how much the client may see.
     pub(super) fn disclosure(&self) -> Disclosure {
         let without_token = Disclosure::without_token(&self.node().config().http);
-        let has_token = || self.shared.admin.check_read(&self.head, self.node().env().now()).is_ok();
-        if without_token.hides_values() && has_token() { Disclosure::Everything } else { without_token }
+        let may_read = || self.shared.admin.check_read(&self.head, self.node().env().now()).is_ok();
+        if without_token.hides_values() && may_read() { Disclosure::Everything } else { without_token }
     }
 
     /// Rejects a request from another origin's page. Call it for a `GET` that does more than read this node's state,

@@ -30,13 +30,21 @@ pub(super) struct FleetQuery {
     pub(super) durability: BTreeMap<String, Durability>,
 }
 
+/// Another node's verdict on itself.
+pub(super) struct PeerVerdict {
+    pub(super) name: String,
+    pub(super) verdict: crate::node::Verdict,
+    /// Whether the peer has hidden the texts that can name keys.
+    pub(super) values_hidden: bool,
+}
+
 /// The cached result of the last fleet query. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct FleetCache {
     pub(super) client: PeerClient,
     pub(super) cached: Arc<ArcSwapOption<(Instant, Arc<FleetQuery>)>>,
-    /// The name and verdict of the least healthy peer in the last fleet query.
-    pub(super) worst_peer: Arc<ArcSwapOption<(String, crate::node::Verdict)>>,
+    /// The least healthy peer in the last fleet query.
+    pub(super) worst_peer: Arc<ArcSwapOption<PeerVerdict>>,
     /// For each ring that a peer reported as not healthy in the last fleet query, the worst verdict reported.
     pub(super) peer_rings: Arc<arc_swap::ArcSwap<Vec<crate::node::RingVerdict>>>,
     /// The uses of the old store that the migration page last listed, and when.

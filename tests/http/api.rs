@@ -850,7 +850,7 @@ async fn the_configuration_is_shown_without_its_secrets() {
 }
 
 #[tokio::test]
-async fn admin_token_is_required_for_writes_but_not_reads() {
+async fn admin_token_is_required_for_writes_and_values_but_not_for_rings() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("token");
     std::fs::write(&file, "s3cret\n").unwrap();
@@ -858,6 +858,7 @@ async fn admin_token_is_required_for_writes_but_not_reads() {
     let served = served(config().with(|config| config.http.admin_token_file = path)).await;
     assert_eq!(served.get("/api/v1/rings").await.0, 200);
     assert_eq!(served.put(KEY, "{\"a\": 1}").await.0, 401);
+    assert_eq!(served.get(KEY).await.0, 401);
     assert_eq!(served.delete(KEY).await.0, 401);
     assert_eq!(served.post("/api/v1/rings/ingester/forget/x").await.0, 401);
     assert_eq!(served.post("/api/v1/drills/supervisor?fault=panic").await.0, 401);

@@ -1,11 +1,11 @@
-//! With `http.protect_values`, a client without the token learns neither a value nor the name of its key.
+//! A client without the token learns neither a value nor the name of its key, unless `http.protect_values` is off.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use annulus::config::{ByteSize, StoreKind};
-use annulus::http::{Api, Method, Response, bind, in_process, types};
+use annulus::http::{Api, Caller, Method, Response, bind, in_process, types};
 use annulus::internal::ROUTES;
 use annulus::kv::LwwMap;
 use annulus::node::{Preflight, Severity};
@@ -133,7 +133,7 @@ impl Scene {
             config.runtime_config.file = vec![runtime_path.clone()];
             config.memberlist.message_history_buffer_bytes = ByteSize(1 << 20);
             config.http.admin_token_file = token_path.clone();
-            config.http.protect_values = protect_values;
+            config.http.protect_values &= protect_values;
         };
         let memory = Memory::new();
         let shared = memory.clone();
@@ -233,7 +233,6 @@ fn a_node_that_catches_up_does_not_name_the_prefix() {
     let configure = move |_, config: &mut Config| {
         config.rings[0].replication_factor = 1;
         config.http.admin_token_file = path.clone();
-        config.http.protect_values = true;
     };
     let builder = Cluster::builder(2).configure(configure);
     let mut cluster = builder.build_with(|_, node| node.values::<LwwMap<String>>(PREFIX)).start();
@@ -266,8 +265,7 @@ fn incompressible(seed: u64) -> String {
 }
 
 #[test]
-fn values_are_open_by_default() {
-    assert!(!Config::default().http.protect_values);
+fn values_are_open_if_the_protection_is_turned_off() {
     let scene = Scene::start(false);
     scene.fill();
     for target in ["/api/v1/kv", "/api/v1/problems", "/api/v1/migration/preflight", "/metrics"] {
@@ -322,17 +320,71 @@ fn a_browser_sees_values_after_a_login() {
 fn an_unusable_token_file_keeps_values_closed() {
     let configure = |_, config: &mut Config| {
         config.http.admin_token_file = "/nonexistent/token".to_owned();
-        config.http.protect_values = true;
     };
     let cluster = Cluster::builder(3).configure(configure).start();
     let (status, body) = cluster.run(annulus_testkit::page(cluster.node(0), "/api/v1/kv"));
     assert!(status == 403 && body.contains("/nonexistent/token"), "{status} {body}");
 }
 
+/// Requests `target` as a client on another host, through a listener on all addresses.
+async fn get_remotely(api: &Api, target: &str, accept: Header<'_>) -> Response {
+    let mut request = in_process(Method::GET, target, "").unwrap();
+    request.extensions_mut().insert(Caller { peer: [10, 0, 0, 9].into(), listener: [0, 0, 0, 0].into() });
+    request.headers_mut().insert("accept", accept.1.parse().unwrap());
+    api.handle(request).await
+}
+
 #[test]
-fn the_setting_needs_a_token_file() {
-    let error = Config::builder("a").with(|config| config.http.protect_values = true).build().unwrap_err().to_string();
-    assert!(error.contains("http.protect_values") && error.contains("http.admin_token_file"), "{error}");
+fn without_a_token_only_local_clients_see_values() {
+    for is_protected in [true, false] {
+        let configure = move |_, config: &mut Config| config.http.protect_values &= is_protected;
+        let cluster = Cluster::builder(3).configure(configure).start();
+        cluster.run(async {
+            let node = cluster.node(0);
+            let api = Api::new(node.clone());
+            let target = format!("/api/v1/kv/{KEY}");
+            assert_eq!(send(&api, Method::PUT, &target, &[], r#"{"zebra-entry": 1}"#).await.status(), 200);
+            node.raise_problem("application_fault", KEY, Severity::Warning, "zebra-value is invalid");
+
+            let mut shown = BTreeSet::new();
+            for target in ROUTES.iter().flat_map(|route| targets(route.path, 1)) {
+                for accept in [AS_PAGE, AS_JSON] {
+                    let body = body_of(get_remotely(&api, &target, accept).await).await;
+                    shown.extend(body.contains(SECRET).then(|| target.clone()));
+                }
+            }
+            assert_eq!(shown.is_empty(), is_protected, "{shown:?}");
+
+            let remote = get_remotely(&api, &target, AS_JSON).await;
+            assert_eq!(remote.status(), if is_protected { 403 } else { 200 });
+            let refusal = body_of(remote).await;
+            for setting in ["http.admin_token_file", "http.protect_values"] {
+                assert_eq!(refusal.contains(setting), is_protected, "{refusal}");
+            }
+            let proxied = get(&api, &target, &[("x-forwarded-for", "10.0.0.9")]).await;
+            assert_eq!(proxied.status() == 403, is_protected);
+            for local in [&target, "/api/v1/problems"] {
+                assert!(body_of(get(&api, local, &[("sec-fetch-site", "cross-site")]).await).await.contains(SECRET));
+            }
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_token_only_local_clients_see_the_keys_in_other_nodes_problems() {
+    let fleet = Fleet::start(2, |_, _| {}).await;
+    fleet.nodes[1].raise_problem("application_fault", KEY, Severity::NotReady, "zebra-value is invalid");
+    serve(&fleet.nodes[1]).await;
+
+    let api = Api::new(fleet.nodes[0].clone());
+    until("a local client sees the problem", async || {
+        body_of(get(&api, "/api/v1/fleet", &[]).await).await.contains(SECRET)
+    })
+    .await;
+    for (target, accept) in [("/api/v1/fleet", AS_JSON), ("/", AS_PAGE)] {
+        assert!(!body_of(get_remotely(&api, target, accept).await).await.contains(SECRET), "{target}");
+    }
+    fleet.stop().await;
 }
 
 async fn serve(node: &Node) {
@@ -345,7 +397,7 @@ async fn serve(node: &Node) {
 async fn a_node_does_not_pass_on_the_keys_in_other_nodes_problems() {
     let token = token_file();
     let path = token.path().display().to_string();
-    // Node 3 has not restarted with the setting yet.
+    // Node 3 shows everything, as 0.1.6 does by default.
     let fleet = Fleet::start(3, move |number, config| {
         config.http.admin_token_file = path.clone();
         config.http.protect_values = number != 3;

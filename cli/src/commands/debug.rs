@@ -7,9 +7,10 @@ use std::time::SystemTime;
 
 use anyhow::Context as _;
 use clap::Subcommand;
+use reqwest::StatusCode;
 use serde_json::{Map, Value, json};
 
-use crate::client::{Client, NodeArgs};
+use crate::client::{Client, NodeArgs, NodeError};
 use crate::output::log::print_stderr;
 use crate::output::{Format, compact_json, escape};
 
@@ -42,6 +43,7 @@ pub(crate) enum DebugCommand {
     /// Write the nodes' status, configuration and metrics to one file, for a bug report or support request.
     ///
     /// The file contains names and addresses, but no secrets and no stored values. Use --all for the whole cluster.
+    /// Keys and the migration's status need the admin token, which is sent only to nodes given with --node.
     #[command(after_help = "Example:\n  annulus debug bundle --all --file bundle.jsonl")]
     Bundle {
         /// Output file, in JSON Lines: a header with the time and version, then one line per node with its responses by
@@ -62,14 +64,23 @@ impl DebugCommand {
         let mut file: Box<dyn Write> = if printed { Box::new(std::io::stdout()) } else { Box::new(create(&path)?) };
         writeln!(file, "{}", json!({ "annulus": env!("CARGO_PKG_VERSION"), "taken": taken, "nodes": clients.len() }))?;
         let mut silent = Vec::new();
+        let mut incomplete = 0;
         for client in &clients {
-            let (answers, answered) = fetch_all(client).await;
+            let Fetched { answers, answered, refused } = fetch_all(client).await;
             if !answered {
                 silent.push(client.url().to_owned());
             }
+            incomplete += usize::from(refused);
             writeln!(file, "{}", compact_json(&json!({ "node": client.url(), "answers": answers })))?;
         }
         file.flush().with_context(|| format!("cannot write {}", path.display()))?;
+        if incomplete > 0 {
+            print_stderr(&format!(
+                "annulus: the bundle lacks the keys and the migration's status of {} (http.protect_values). To include \
+                 them, name each node with --node, and pass --token-file",
+                annulus_core::plural::count(incomplete, "node")
+            ));
+        }
         if printed {
             // Standard output must contain only the bundle.
             silent.iter().for_each(|url| print_stderr(&format!("annulus: did not answer: {}", escape(url))));
@@ -94,18 +105,35 @@ fn create(path: &Path) -> anyhow::Result<BufWriter<File>> {
     Ok(BufWriter::new(file))
 }
 
-/// Returns a node's response or error for each path, and whether any request succeeded.
-async fn fetch_all(client: &Client) -> (Map<String, Value>, bool) {
+/// One node's part of a bundle.
+struct Fetched {
+    /// The response or error for each path.
+    answers: Map<String, Value>,
+    /// Whether any request succeeded.
+    answered: bool,
+    /// Whether the node denied access to any path.
+    refused: bool,
+}
+
+async fn fetch_all(client: &Client) -> Fetched {
     let mut answers = Map::new();
     let mut answered = false;
+    let mut refused = false;
     for path in PATHS {
         let text = client.text(path).await;
         answered |= text.is_ok();
+        refused |= text.as_ref().is_err_and(needs_token);
         let answer = match text {
             Ok(text) => serde_json::from_str(&text).unwrap_or(Value::String(text)),
             Err(error) => json!({ "error": format!("{error:#}") }),
         };
         answers.insert(path.to_owned(), answer);
     }
-    (answers, answered)
+    Fetched { answers, answered, refused }
+}
+
+fn needs_token(error: &anyhow::Error) -> bool {
+    let is_denied =
+        [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].into_iter().any(|status| NodeError::has_status(error, status));
+    is_denied && error.to_string().contains("http.protect_values")
 }

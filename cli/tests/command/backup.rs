@@ -270,12 +270,13 @@ async fn a_version_1_file_is_imported_from_standard_input_with_the_admin_token()
         "replaced": [], "merged": [], "skipped": [], "refused": {}, "failed": {}, "warnings": {}
     });
     assert_eq!(report, expected);
-    app.run("kv get annulus/kv/settings", 0, &["red"]);
-    assert_eq!(app.export(), backup);
+    app.run(&format!("kv get annulus/kv/settings --token-file {token}"), 0, &["red"]);
+    let export = format!("kv export --token-file {token}");
+    assert_eq!(app.run(&export, 0, &[]), backup);
 
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
-    expect(app.command("kv export").stdout(writer), 1, &["cannot write the backup"]);
+    expect(app.command(&export).stdout(writer), 1, &["cannot write the backup"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -33,6 +33,8 @@ impl Stores {
         let config = Config::builder("a").address("127.0.0.1:1").multi(old, new).http_listen("127.0.0.1:0");
         let mut config = config.build().unwrap();
         config.http.admin_token_file = token.path().to_str().unwrap().into();
+        // The tests list differences without the token, to see that only changes need it.
+        config.http.protect_values = false;
         configure(&mut config);
         let server = Server::from_config(&config.http).await.unwrap().unwrap();
         let backends = [OLD, NEW].map(|_| MemoryBackend::default());

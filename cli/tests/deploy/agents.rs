@@ -96,6 +96,7 @@ impl<'a> Cluster<'a> {
         command.args(&pod.arguments).args(settings.flat_map(|setting| ["--set".to_owned(), setting]));
         command.envs(&pod.environment);
         let mut agent = AgentBuilder::new(command).id(&pod.name).spawn();
+        agent.authorize(BTreeMap::from(SECRETS)["admin-token"]);
         agent.listening().await;
         self.agents.push(agent);
     }

@@ -205,7 +205,7 @@ fn manifests_match_the_agents_config_ports_and_routes() {
             let warnings = config.warnings();
             assert!(warnings.is_empty(), "{folder}: {warnings:?}");
             assert_eq!(config.node.id, name);
-            assert!(!config.http.protect_values, "{folder} would lock out a running fleet's readers");
+            assert!(config.http.protect_values && !config.http.admin_token_file.is_empty(), "{folder}");
             assert!(name.ends_with(&format!("{}-0", config.node.zone)) && !config.node.zone.is_empty(), "{name}");
             assert_eq!(config.node.address, "10.0.0.5:9095");
             let gossip = u64::from(config.memberlist.bind_port);

@@ -109,7 +109,7 @@ pub(crate) enum Disclosure {
 }
 
 impl Disclosure {
-    /// Returns the disclosure to a client without the admin token.
+    /// Returns the disclosure to a remote client without the admin token.
     pub(crate) const fn without_token(config: &HttpConfig) -> Self {
         if config.protect_values { Self::WithoutValues } else { Self::Everything }
     }

@@ -1,6 +1,6 @@
 //! Access control: the `Host` check, and authorisation of changes and of protected reads.
 //!
-//! Changes need the admin token. If no token is configured, they must come from this host (see
+//! Both need the admin token. If no token is configured, they must come from this host (see
 //! [`caller`](super::caller)).
 
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use annulus_core::clock::Now;
 use arc_swap::ArcSwap;
 use subtle::ConstantTimeEq;
 
-use super::caller::{host, host_of_target, non_local_reason};
+use super::caller::{host, host_of_target, is_on_this_host, non_local_reason};
 use super::hosts::{Host, Hosts};
 use super::session::{self, Visitor};
 use super::token::{AdminError, Digest, digest, read};
@@ -30,8 +30,8 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// The subject of problems with the token file.
 const TOKEN_SETTING: &str = "http.admin_token_file";
 
-/// The access policy of an [`Api`](crate::http::Api): which host names it accepts, and which requests may change state.
-/// Clones are cheap and share the policy.
+/// The access policy of an [`Api`](crate::http::Api): which host names it accepts, and which requests may read values
+/// or change state. Clones are cheap and share the policy.
 #[derive(Clone)]
 pub struct Admin(Arc<Inner>);
 
@@ -43,7 +43,7 @@ struct Inner {
 }
 
 enum Rule {
-    /// No token is configured, so only local requests may change state.
+    /// No token is configured, so only local requests may read values or change state.
     Local,
     /// Changes need the token that has this digest.
     Token(Digest),
@@ -167,7 +167,11 @@ impl Admin {
                 ..refused
             }),
             Rule::DenyAll(reason) => Err(ApiError::forbidden(format!("{rule}, but {reason}"))),
-            Rule::Local => Err(ApiError::forbidden(format!("{rule}, but http.admin_token_file is not set"))),
+            Rule::Local if is_on_this_host(head) => Ok(()),
+            Rule::Local => Err(ApiError::forbidden(
+                "this node has no admin token, so it shows values and their keys only to direct clients of a loopback \
+                 listener; set http.admin_token_file and send the token, or set http.protect_values to false",
+            )),
         }
     }
 

@@ -17,7 +17,7 @@ use super::hosts::Host;
 /// The client and listener addresses of a request. A server adds this to each request with
 /// [`Request::extensions_mut`].
 ///
-/// A request without it is treated as remote, so it needs the admin token to change state.
+/// A request without it is treated as remote, so it needs the admin token to read values or change state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller {
     /// The client's address.
@@ -34,7 +34,7 @@ const SEC_FETCH_SITE: &str = "sec-fetch-site";
 pub(crate) struct OverTls;
 
 /// Builds a request for calling the API from within this process. It counts as local. If an admin token is configured,
-/// changes still need it.
+/// changes and reads of values still need it.
 ///
 /// # Errors
 /// Returns an error if `target` is not a valid request target.
@@ -46,6 +46,17 @@ pub fn in_process(method: Method, target: &str, body: impl Into<Bytes>) -> Resul
 
 /// Returns the reason why a request does not count as local, or `None` if it passes every check.
 pub(crate) fn non_local_reason(head: &Parts) -> Option<&'static str> {
+    let is_foreign_page = is_cross_site(head) || !is_same_origin(head);
+    remote_reason(head).or(is_foreign_page.then_some("a web page from another origin may not make changes"))
+}
+
+/// Returns `true` if the client runs on this host. It may be a browser that follows another site's link, which is
+/// enough for a read, because the browser does not show the response to that site.
+pub(crate) fn is_on_this_host(head: &Parts) -> bool {
+    remote_reason(head).is_none()
+}
+
+fn remote_reason(head: &Parts) -> Option<&'static str> {
     let caller = head.extensions.get::<Caller>();
     let loopback = |address: Option<IpAddr>| address.is_some_and(|address| address.to_canonical().is_loopback());
     if !loopback(caller.map(|caller| caller.listener)) {
@@ -60,7 +71,7 @@ pub(crate) fn non_local_reason(head: &Parts) -> Option<&'static str> {
     if Host::parse(host(head)) != Some(Host::Local) {
         return Some("changes are accepted only if Host is localhost or a loopback address, because no token is set");
     }
-    (is_cross_site(head) || !is_same_origin(head)).then_some("a web page from another origin may not make changes")
+    None
 }
 
 /// Checks `Origin`, because a local browser also runs other sites' pages. If present, it must equal `Host` and be a

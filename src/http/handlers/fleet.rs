@@ -19,7 +19,7 @@ use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::{Response, json};
-use crate::http::state::{FleetCache, FleetQuery};
+use crate::http::state::{FleetCache, FleetQuery, PeerVerdict};
 use crate::http::store_fields::{self, json_with_stores};
 use crate::http::types::{Durability, Fleet, FleetNode, Health, MemberState, RingSummary, Summary, Verdict};
 use crate::node::{Node, RingHandle, RingVerdict};
@@ -58,17 +58,6 @@ struct SummaryResponse {
     verdict: Verdict,
 }
 
-impl SummaryResponse {
-    /// Hides the texts that the other node has not hidden itself, because it lacks `http.protect_values`.
-    fn disclosed(mut self, disclosure: Disclosure) -> Self {
-        if !self.values_hidden {
-            self.summary = disclosed(self.summary, disclosure);
-            self.verdict.summary = disclosure.text(self.verdict.summary);
-        }
-        self
-    }
-}
-
 /// Returns this node's summary.
 pub(crate) async fn summary(call: Call) -> Result<Response, ApiError> {
     let node = call.node();
@@ -101,14 +90,13 @@ pub(crate) async fn fleet(call: Call) -> Result<Response, ApiError> {
 impl FleetCache {
     /// Queries all nodes, unless the cached result is fresh. Concurrent callers share one query.
     ///
-    /// The result has this node's whole summary. Other nodes' summaries are as a client without the token may see them.
+    /// The result can name keys, so pass it through [`FleetCache::evaluate`] before it is shown.
     pub(crate) async fn query(&self, node: &Node) -> Arc<FleetQuery> {
         let _turn = self.query_lock.lock().await;
         if let Some(fleet) = self.fresh(node) {
             return fleet;
         }
         let deadline = tokio::time::Instant::now() + QUERY_TIMEOUT;
-        let disclosure = Disclosure::without_token(&node.config().http);
         let membership = membership(node);
         let members = membership.members;
         let unseen = membership.unseen;
@@ -121,7 +109,7 @@ impl FleetCache {
                     let answer = self.client.get_json::<SummaryResponse>(&node.config().http, url, PATH);
                     match tokio::time::timeout_at(deadline, answer).await {
                         Ok(Ok(response)) => match wrong_responder(node, &member.name, &response.summary) {
-                            None => (Some(response.disclosed(disclosure)), None),
+                            None => (Some(response), None),
                             error => (None, error),
                         },
                         Ok(Err(error)) => (None, Some(error)),
@@ -140,13 +128,14 @@ impl FleetCache {
         for (mut peer, response) in responses {
             if let Some(response) = response {
                 durability.extend(response.durability.map(|theirs| (response.summary.node.clone(), theirs)));
-                verdicts.push((peer.name.clone(), response.verdict));
+                let SummaryResponse { verdict, values_hidden, .. } = response;
+                verdicts.push(PeerVerdict { name: peer.name.clone(), verdict, values_hidden });
                 peer.summary = Some(response.summary);
             }
             nodes.push(peer);
         }
-        self.peer_rings.store(Arc::new(unhealthy_rings(verdicts.iter().map(|(_, verdict)| verdict))));
-        let worst = verdicts.into_iter().max_by_key(|(name, verdict)| (rank(verdict), Reverse(name.clone())));
+        self.peer_rings.store(Arc::new(unhealthy_rings(verdicts.iter().map(|peer| &peer.verdict))));
+        let worst = verdicts.into_iter().max_by_key(|peer| (rank(&peer.verdict), Reverse(peer.name.clone())));
         self.worst_peer.store(worst.map(Arc::new));
         let own = summary_of(node);
         nodes.push(FleetNode { name: own.node.clone(), api: None, summary: Some(own), error: None });
@@ -215,10 +204,12 @@ impl FleetCache {
         verdict
             .rings
             .extend(peer_rings.iter().filter(|one| node.rings().iter().all(|own| own.name() != one.ring)).cloned());
-        if let Some((name, worse)) = self.worst_peer.load().as_deref().filter(|(_, peer)| rank(peer) > rank(&verdict)) {
+        if let Some(peer) = self.worst_peer.load().as_deref().filter(|peer| rank(&peer.verdict) > rank(&verdict)) {
+            let worse = &peer.verdict;
+            let disclosure = if peer.values_hidden { Disclosure::Everything } else { disclosure };
             verdict.health = worse.health;
             verdict.starting = worse.starting;
-            verdict.summary = format!("On {name}: {}", worse.summary);
+            verdict.summary = format!("On {}: {}", peer.name, disclosure.text(worse.summary.clone()));
             verdict.next_command = Some("annulus status".to_owned());
         }
         degrade(&mut verdict, fleet.wrong.first().cloned());

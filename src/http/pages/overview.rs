@@ -63,8 +63,9 @@ fn has_problems(node: &FleetNode) -> bool {
 
 /// Returns the nodes that report a problem which this node does not have.
 fn other_nodes_with_problems<'a>(node: &Node, fleet: &'a Fleet) -> Vec<&'a str> {
-    // Other nodes' problems were requested without the token.
-    let own = Disclosure::without_token(&node.config().http).problems(node.problems());
+    // Another node may have hidden the subjects of its problems.
+    let mut own = node.problems();
+    own.extend(Disclosure::WithoutValues.problems(own.clone()));
     let differs = |other: &&FleetNode| {
         let mut problems = other.summary.iter().flat_map(|summary| &summary.problems);
         other.name != node.id()

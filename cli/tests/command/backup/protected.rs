@@ -1,4 +1,4 @@
-//! The commands against a node with `http.protect_values`.
+//! The commands against a node with an admin token.
 
 use super::*;
 
@@ -7,10 +7,7 @@ async fn commands_show_values_and_keys_only_with_the_token() {
     let token = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&token, "0123456789abcdef").unwrap();
     let token = token.path().to_str().unwrap();
-    let protect = |config: &mut Config| {
-        config.http.admin_token_file = token.into();
-        config.http.protect_values = true;
-    };
+    let protect = |config: &mut Config| config.http.admin_token_file = token.into();
     let app = Application::start("a", protect, with_types).await;
     let with_token = |command: &str| format!("{command} --token-file {token}");
     app.run(&with_token(r#"kv put annulus/kv/zebra {"a":1}"#), 0, &[]);
@@ -22,7 +19,7 @@ async fn commands_show_values_and_keys_only_with_the_token() {
     app.run("kv watch annulus/kv/zebra", 1, &["http.protect_values", "--token-file"]);
 
     let bundle = "debug bundle --file -";
-    assert!(!app.run(bundle, 0, &["http.protect_values", "annulus_ready"]).contains("zebra"));
+    assert!(!app.run(bundle, 0, &["the bundle lacks the keys", "annulus_ready"]).contains("zebra"));
     app.run(&with_token(bundle), 0, &["annulus/kv/zebra"]);
 
     app.run("wait --for ready,fine", 0, &[]);

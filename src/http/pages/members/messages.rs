@@ -3,6 +3,7 @@
 use annulus_core::kv::gossip::MessageWay;
 use maud::{Markup, html};
 
+use crate::http::auth::session::Visitor;
 use crate::http::call::Call;
 use crate::http::handlers::messages;
 use crate::http::pages::display::{ago, bytes, count, name};
@@ -16,8 +17,12 @@ const MAX_MESSAGES: usize = 50;
 pub(crate) fn section(call: &Call) -> Markup {
     let Some(history) = call.node().message_history() else { return html! {} };
     if call.disclosure().hides_values() {
-        let hint =
-            html! { p { a href={ (call.root()) "login" } { "Log in" } " to see the messages, which name keys." } };
+        let hint = match call.visitor() {
+            Visitor::Anonymous => {
+                html! { p { a href={ (call.root()) "login" } { "Log in" } " to see the messages, which name keys." } }
+            }
+            _ => html! { p { "The messages name keys, so other hosts need an admin token to see them." } },
+        };
         return parts::card("messages", "Messages", &hint);
     }
     let messages = messages::messages(history, MAX_MESSAGES);
