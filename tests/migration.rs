@@ -3,6 +3,7 @@
 mod backend_servers;
 mod consul_to_gossip;
 mod custom_stores;
+mod empty_keys;
 mod foreign_keys;
 mod going_back;
 mod guided_crashes;

@@ -150,6 +150,10 @@ impl Store for RootedStore {
         self.response(self.inner.replace(&self.stored(key), version, value))
     }
 
+    fn create_empty(&self, key: &str, empty: Value) -> Response<'_, ()> {
+        self.response(self.inner.create_empty(&self.stored(key), empty))
+    }
+
     /// Only the outermost store belongs to a node.
     fn confirmer(&self) -> Option<Box<dyn Confirmer>> {
         None

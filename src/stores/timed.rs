@@ -272,6 +272,10 @@ impl Store for TimedStore {
         self.timed(operation, self.store.replace(key, version, value))
     }
 
+    fn create_empty(&self, key: &str, empty: Value) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.timed(Operation::Cas, self.store.create_empty(key, empty))
+    }
+
     fn watch_key(&self, key: &str) -> Watch {
         self.watched(Operation::WatchKey, self.store.watch_key(key))
     }

@@ -133,7 +133,8 @@ async fn fetch_all(client: &Client) -> Fetched {
 }
 
 fn needs_token(error: &anyhow::Error) -> bool {
-    let is_denied =
-        [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].into_iter().any(|status| NodeError::has_status(error, status));
+    let is_denied = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN]
+        .into_iter()
+        .any(|status| NodeError::has_status(error, status));
     is_denied && error.to_string().contains("http.protect_values")
 }

@@ -191,6 +191,14 @@ pub trait Store: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(error)))
     }
 
+    /// Creates a missing key with a value that has no entries, which a join would not store. Leaves an existing key as
+    /// it is. For a migration's copies; it may change.
+    #[doc(hidden)]
+    fn create_empty(&self, key: &str, empty: Value) -> BoxFuture<'_, Result<(), StoreError>> {
+        let joined = self.join(key, empty);
+        Box::pin(async move { joined.await.map(drop) })
+    }
+
     /// Returns the latest stored bytes of a key, which needs no codec. For Annulus's own records; it may change.
     #[doc(hidden)]
     fn get_bytes(&self, key: &str) -> BoxFuture<'_, Result<Option<Vec<u8>>, StoreError>> {

@@ -294,6 +294,11 @@ impl Store for GossipClient {
         Box::pin(async move { self.write(&key, |store, now| store.replace(now, &key, version, value.as_ref())).await })
     }
 
+    fn create_empty(&self, key: &str, empty: Value) -> BoxFuture<'_, Result<(), StoreError>> {
+        let key: Arc<str> = key.into();
+        Box::pin(async move { self.write(&key, |store, now| store.create_empty(now, &key, &empty)).await })
+    }
+
     fn watch_key(&self, key: &str) -> Watch {
         self.watch(key, |key| Keys::One(key), WatchHub::watch_key)
     }

@@ -28,6 +28,7 @@ macro_rules! delegate_store {
                     fn delete(key: &str) -> BoxFuture<'_, Result<(), StoreError>>;
                     fn replace(key: &str, version: u64, value: Option<Value>)
                         -> BoxFuture<'_, Result<bool, StoreError>>;
+                    fn create_empty(key: &str, empty: Value) -> BoxFuture<'_, Result<(), StoreError>>;
                     fn watch_key(key: &str) -> Watch;
                     fn watch_prefix(prefix: &str) -> Watch;
                     fn refuses_key(key: &str) -> Option<String>;

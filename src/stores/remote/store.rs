@@ -387,6 +387,17 @@ impl Store for RemoteStore {
         })
     }
 
+    fn create_empty(&self, key: &str, empty: Value) -> BoxFuture<'_, Result<(), StoreError>> {
+        let key = key.to_owned();
+        Box::pin(async move {
+            let codec = codec_for(&self.codecs, &key)?;
+            let bytes = codec.encode(&empty).map_err(|error| StoreError::of_encoding(&key, &error))?;
+            self.check(&*codec, &key, &empty, &bytes)?;
+            let written = self.backend.write_lower_bound(&key, bytes, None).await;
+            written.map(drop).map_err(|error| self.error("write", &key, &error))
+        })
+    }
+
     fn watch_key(&self, key: &str) -> Watch {
         self.feeds.clone().watch(Target::Key(key.into()))
     }

@@ -291,9 +291,9 @@ impl Backfill {
         let sent = progress.sent;
         let is_ring = is_membership(&wanted);
         let missing = shared.policy.missing(found.as_ref(), &wanted, now);
-        let only_tombstones =
+        let empty_key =
             || (found.is_none() && !is_ring).then(|| Missing { delta: wanted.clone(), seen: BTreeSet::new() });
-        let Some(Missing { delta, seen }) = missing.or_else(only_tombstones) else {
+        let Some(Missing { delta, seen }) = missing.or_else(empty_key) else {
             return run.done(&mut shared.requests, key);
         };
         let is_visible = match is_ring {
@@ -321,13 +321,15 @@ impl Backfill {
             }
             return;
         }
+        let lacks_key = found.is_none();
         let all = found.and_then(|found| crate::ring::merge::future_timestamps::merge(&found, &wanted, now).ok());
         let all = all.map_or_else(|| wanted.clone(), |all| all.value);
         let too_large = sizes.too_large(shared, key, &all);
         // A value's tombstones are sent once. A writer must see them to create their entries again in both stores.
         let unexpired =
             || without_expired_tombstones(&delta, shared.config.tombstone_ttl, now).unwrap_or(delta.clone());
-        if !is_visible && (is_ring || sent || too_large.is_some() || unexpired().content().is_empty()) {
+        let is_needless = || !lacks_key && unexpired().content().is_empty();
+        if !is_visible && (is_ring || sent || too_large.is_some() || is_needless()) {
             // The secondary lacks only tombstones, for entries that it does not have. Send those of a ring: a store
             // that keeps tombstones uses them to block older writes of those entries.
             if too_large.is_none() && is_ring {

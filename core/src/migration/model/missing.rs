@@ -1,8 +1,8 @@
 //! Computes the data that one store lacks, and whether readers could notice.
 //!
-//! Stores do not keep everything that they accept. Gossip expires entry tombstones, Consul and etcd may be configured
-//! to write none, and only some stores keep a key whose value is empty. Waiting for such data would never end. A
-//! tombstone therefore counts only if it would remove a live entry, and a value without live entries counts as absent.
+//! Stores do not keep everything that they accept. Gossip expires entry tombstones, and Consul and etcd may be
+//! configured to write none. Waiting for such data would never end, so a tombstone counts only if it would remove a live
+//! entry. A value without live entries counts as absent here, and the backfill creates its key separately.
 
 use std::collections::BTreeSet;
 

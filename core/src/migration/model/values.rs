@@ -37,6 +37,12 @@ pub(crate) fn live(value: Option<&Value>, now: Now) -> Option<Value> {
     (!live.is_empty() && !matches!(live.delta(None, now), Ok(None))).then_some(live)
 }
 
+/// Returns an application's value without its tombstones, if it has no live entries. Readers still find its key.
+pub(crate) fn emptied(value: &Value, now: Now) -> Option<Value> {
+    let is_empty = !is_membership(value) && live(Some(value), now).is_none();
+    is_empty.then(|| value.without_tombstones(None).0)
+}
+
 /// Returns the part of `value` that `other` does not cover.
 pub(crate) fn minus(value: Option<&Value>, other: Option<&Value>, now: Now) -> Option<Value> {
     let value = value?;

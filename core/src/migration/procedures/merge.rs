@@ -16,7 +16,7 @@ use crate::kv::{CasAction, StoreError, Value};
 use crate::migration::model::config::side::Side;
 use crate::migration::model::message::{KeyCopy, TaskResult};
 use crate::migration::model::order::{creates_key, recently_removed};
-use crate::migration::model::values::{Overwrite, is_membership, still_valid};
+use crate::migration::model::values::{Overwrite, emptied, is_membership, still_valid};
 
 /// The key's value in the source store, or the error of reading it.
 type Source = Result<Option<Value>, StoreError>;
@@ -126,7 +126,13 @@ impl<H: Host> Write<'_, H> {
         let creates = self.creates(&valid);
         let may_create = creates && !matches!(source, Ok(None));
         match self.merge(&valid, may_create).await? {
-            None if may_create => Ok(TaskResult::Created),
+            None if may_create => {
+                // A merge creates no key for a value without entries.
+                if let Some(empty) = emptied(&valid, self.host.now()).filter(|_| source.is_ok()) {
+                    self.host.store(self.side).create_empty(self.key, empty).await?;
+                }
+                Ok(TaskResult::Created)
+            }
             None if creates => Err(self.absent()),
             found => Ok(TaskResult::Value(found)),
         }

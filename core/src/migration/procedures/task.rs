@@ -12,7 +12,7 @@ use crate::kv::{CasAction, Store, StoreError, Value};
 use crate::migration::model::config::side::Side;
 use crate::migration::model::message::{Task, TaskResult};
 use crate::migration::model::record::{Record, RecordUpdate};
-use crate::migration::model::values::is_membership;
+use crate::migration::model::values::{emptied, is_membership};
 
 /// Runs `task` on the store `side`, within `limit`. A batch of copies limits each of its steps instead.
 ///
@@ -60,7 +60,11 @@ async fn execute(task: Task, host: &impl Host, side: Side) -> Result<TaskResult,
                 _ => Some(value),
             };
             let value = value.ok_or_else(|| StoreError::Absent { key: key.to_string() })?;
+            let empty = emptied(&value, host.now());
             store.join(&key, value).await?;
+            if let Some(empty) = empty {
+                store.create_empty(&key, empty).await?;
+            }
             TaskResult::Done
         }
         Task::Delete { key } => {

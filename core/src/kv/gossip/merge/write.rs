@@ -46,6 +46,40 @@ impl GossipStore {
         }
     }
 
+    /// Creates a missing or deleted key with a value that has no entries. Leaves an existing key as it is.
+    ///
+    /// # Errors
+    /// As for [`GossipStore::join`].
+    pub fn create_empty(&mut self, now: Now, key: &str, empty: &Value) -> Result<(), StoreError> {
+        let codec = self.codec(key, "a join")?;
+        let mut value = empty.clone();
+        let next = match self.contents.begin_operation(key) {
+            None => {
+                let purged = Liveness::purged(self.contents.lock().purged_ahead);
+                let mut next = new_key(codec.clone(), empty.clone(), purged.created(now, &codec));
+                self.retention().restore_cutoff(now, key, &mut next);
+                next
+            }
+            Some(stored) if stored.liveness.deleted => {
+                let liveness = stored.liveness.created(now, &codec).merge(stored.liveness, &codec);
+                if self.all_discard(&codec) || stored.is_old_delete() {
+                    Stored { codec, ..stored }.restarted(liveness, now)
+                } else {
+                    // Some peers merge the old entries, so each needs a tombstone.
+                    let emptied = combine::replaced(&*codec, &stored.value, empty, now);
+                    let emptied = emptied.map_err(|error| StoreError::of_value(key, error))?;
+                    value = emptied.map_or_else(|| stored.value.clone(), |merged| merged.value);
+                    Stored { codec, liveness, ..stored }
+                }
+            }
+            Some(_) => return Ok(()),
+        };
+        self.commit(now, key, next, combine::Merged::whole(value), None, Origin::LOCAL)
+            .map_err(|error| error.into_store_error(key, &self.config))?;
+        self.settle_keyless(now, key);
+        Ok(())
+    }
+
     /// Performs a local write. `combine` merges the value into an existing key.
     pub(crate) fn write(
         &mut self,

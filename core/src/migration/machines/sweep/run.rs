@@ -13,7 +13,7 @@ use crate::migration::model::config::side::Side;
 use crate::migration::model::message::Task;
 use crate::migration::model::missing::missing;
 use crate::migration::model::progress::Progress;
-use crate::migration::model::values::{Difference, Overwrite, is_membership, live, union};
+use crate::migration::model::values::{Difference, Overwrite, emptied, is_membership, live, union};
 use crate::migration::shared::requests::job::{Job, Requester, SweepJob};
 use crate::migration::shared::{Shared, Signal};
 use crate::ring::Desc;
@@ -157,6 +157,10 @@ impl Run {
             return;
         }
         if difference.is_empty() {
+            // A key that lost its last entry before its first write was mirrored exists only in the primary.
+            if copy.is_none() && shared.durable.mirror && repair.may_copy() && emptied(sample, now).is_some() {
+                shared.signal(Signal::Recheck(key));
+            }
             return;
         }
         let mismatch = mismatch(&difference, original, copy, now);
@@ -194,7 +198,7 @@ impl Run {
 
 /// Returns whether `copy`, of a key that the primary lacks, is an empty value from an earlier use of the new store.
 ///
-/// An empty value that only the old store has is not stale, because the backfill does not copy those.
+/// An empty value that only the old store has is not stale, because the backfill of 0.1.6 does not copy those.
 fn is_stale_and_empty(shared: &Shared, copy: &Value, now: Now) -> bool {
     let is_before_flip = shared.durable.mirror && shared.durable.primary == Side::A;
     is_before_flip && live(Some(copy), now).is_none() && undecodable::entries_of(copy).is_none()
