@@ -36,6 +36,10 @@
 //!
 //! For both layers:
 //!
+//! - A forwarded request names its instance and cluster. If another process has taken over the address, its layer
+//!   responds with 503 without calling the handler, and the sender treats the owner as unreachable. Servers without a
+//!   layer, and those of 0.1.6, do not check this. An actix-web handler that passes its request's headers on to another
+//!   service must remove `x-annulus-target`.
 //! - If no response starts within the [deadline](RouteLayer::deadline), the request fails with status 504.
 //! - Open streams count towards the [limit of forwarded requests](RouteLayer::most_forwarded).
 //! - Large bodies and bodies of unknown length are streamed, in both directions at once.
@@ -80,6 +84,7 @@ mod grpc_timeout;
 mod refusal;
 mod retry_body;
 mod shards;
+mod target;
 #[cfg(feature = "routing-tls")]
 mod tls;
 
@@ -106,6 +111,7 @@ pub use self::tls::{ClientTls, TlsError};
 use crate::actors::ring::watcher::route_counts::RouteOutcome;
 use crate::connector::BoxError;
 use crate::node::RingHandle;
+use crate::sharding::Peer;
 
 /// Maximum number of times that a request is forwarded.
 const MAX_HOPS: u32 = 2;
@@ -130,9 +136,9 @@ struct Router {
 
 /// The destination of a request that is not served locally.
 enum Destination {
-    /// The owners' addresses, in the order in which to try them.
-    Owners(Vec<Arc<str>>),
-    Unavailable(String),
+    /// The owners, in the order in which to try them.
+    Owners(Vec<Peer>),
+    Refused(Refusal),
 }
 
 impl<K: Fn(&Parts) -> Option<u32>> RouteLayer<K> {
@@ -215,7 +221,10 @@ impl<K: Fn(&Parts) -> Option<u32>> RouteLayer<K> {
 
 impl Router {
     /// Returns the destination of a request, or `None` to serve it locally.
-    fn destination(&self, key: Option<u32>, head: &Parts) -> Option<Destination> {
+    fn destination(&self, key: Option<u32>, head: &mut Parts) -> Option<Destination> {
+        if let Err(refusal) = self.forwarder.targets.check(head) {
+            return Some(Destination::Refused(refusal));
+        }
         let destination = key.and_then(|key| self.remote_destination(key, head));
         if destination.is_none() {
             self.ring.routed(RouteOutcome::Here);
@@ -243,16 +252,14 @@ impl Router {
         if hops(head) >= MAX_HOPS {
             self.ring.routed(RouteOutcome::TooManyHops);
             let reason = "request forwarded too often: nodes disagree about the ring";
-            return Some(Destination::Unavailable(reason.to_owned()));
+            return Some(Destination::Refused(Refusal::unavailable(reason)));
         }
-        let addresses: Vec<_> = owners().map(|owner| owner.addr.clone()).collect();
-        if addresses.is_empty() {
-            return Some(Destination::Unavailable(format!(
-                "no instance in ring {} can serve the request's key",
-                self.ring.name()
-            )));
+        let peers: Vec<_> = owners().map(|owner| Peer::new(owner.id.clone(), owner.addr.clone())).collect();
+        if peers.is_empty() {
+            let reason = format!("no instance in ring {} can serve the request's key", self.ring.name());
+            return Some(Destination::Refused(Refusal::unavailable(reason)));
         }
-        Some(Destination::Owners(addresses))
+        Some(Destination::Owners(peers))
     }
 
     /// Forwards the request, or rejects it if it has no destination.
@@ -263,7 +270,7 @@ impl Router {
                 Ok(ref mut request) => request.send_to_any(&owners).await,
                 Err(refusal) => Err(refusal),
             },
-            Destination::Unavailable(reason) => Err(Refusal::unavailable(reason)),
+            Destination::Refused(refusal) => Err(refusal),
         };
         conclude(&self.ring, forwarded, is_grpc)
     }
@@ -331,8 +338,8 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let (head, body) = request.into_parts();
-        match self.router.destination((self.key)(&head), &head) {
+        let (mut head, body) = request.into_parts();
+        match self.router.destination((self.key)(&head), &mut head) {
             None => serve_locally(&mut self.inner, Request::from_parts(head, body), ()),
             Some(destination) => {
                 let router = self.router.clone();

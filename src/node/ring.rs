@@ -291,7 +291,7 @@ impl RingHandle {
     }
 
     /// Returns the state of this node's instance, or `None` if the node only reads the ring.
-    #[cfg(feature = "messages")]
+    #[cfg(any(feature = "messages", feature = "routing"))]
     pub(crate) const fn instance(&self) -> Option<&Arc<HeartbeatShared>> {
         self.heartbeat.as_ref()
     }

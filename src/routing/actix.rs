@@ -66,11 +66,11 @@ where
     }
 
     fn call(&self, mut request: ServiceRequest) -> Self::Future {
-        let head = match head(request.request()) {
+        let mut head = match head(request.request()) {
             Ok(head) => head,
             Err(error) => return Box::pin(ready(Err(ErrorBadRequest(error)))),
         };
-        match self.router.destination((self.key)(&head), &head) {
+        match self.router.destination((self.key)(&head), &mut head) {
             None => {
                 let answer = self.inner.call(request);
                 Box::pin(async move { Ok(answer.await?.map_into_left_body()) })
@@ -125,7 +125,11 @@ where
             Ok(head) => head,
             Err(error) => return Box::pin(ready(Err(ErrorBadRequest(error)))),
         };
-        let key = match self.router.admit((self.key)(&head)) {
+        let key = match self.router.admit((self.key)(&head), &mut head) {
+            Admission::Refused(refusal) => {
+                let response = convert_response(self.router.refuse(refusal, &head));
+                return Box::pin(ready(Ok(request.into_response(response).map_into_right_body())));
+            }
             Admission::Local(guard) => return serve(&*self.inner, guard, request),
             Admission::Elsewhere(key) => key,
         };

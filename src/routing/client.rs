@@ -55,6 +55,8 @@ pub(super) enum SendErrorKind {
     Unprocessed,
     /// The address or the TLS settings are wrong. The request was not sent, and waiting will not help.
     Misconfigured,
+    /// Another process has the address, and has refused the request without processing it.
+    Misdirected,
     /// The server may have processed the request.
     Broken,
 }

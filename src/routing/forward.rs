@@ -25,9 +25,11 @@ use super::dialer::Dialer;
 use super::grpc_timeout;
 use super::refusal::{Refusal, is_grpc};
 use super::retry_body::RetryBody;
+use super::target::{MISDIRECTED_HEADER, Targets};
 use crate::actors::ring::watcher::route_counts::RouteOutcome;
 use crate::connector::BoxError;
 use crate::node::RingHandle;
+use crate::sharding::Peer;
 
 /// The body of a response from another instance, or of an error response from the routing layer.
 pub(super) type ForwardedBody = UnsyncBoxBody<Bytes, BoxError>;
@@ -53,6 +55,7 @@ static HOP_BY_HOP: [HeaderName; 7] = [
 #[derive(Clone)]
 pub(super) struct Forwarder {
     pub(super) client: Client,
+    pub(super) targets: Arc<Targets>,
     slots: Arc<Semaphore>,
     pub(super) deadline: Duration,
     pub(super) most_buffered: u64,
@@ -64,6 +67,7 @@ impl Forwarder {
     pub(super) fn new(ring: &RingHandle) -> Self {
         Self {
             client: Client::new(Dialer::new(ring), Dialer::new(ring)),
+            targets: Arc::new(Targets::new(ring)),
             slots: Arc::new(Semaphore::new(1024)),
             deadline: Duration::from_secs(30),
             most_buffered: 64 << 10,
@@ -153,10 +157,12 @@ impl Outgoing<'_> {
     }
 
     /// Tries the owners in order and returns the first usable response.
-    pub(super) async fn send_to_any(&mut self, owners: &[Arc<str>]) -> Forwarded {
+    pub(super) async fn send_to_any(&mut self, owners: &[Peer]) -> Forwarded {
         let may_repeat = self.is_idempotent();
         let mut reasons = Vec::new();
+        let mut last_error = SendErrorKind::Unreachable;
         for (attempt, owner) in owners.iter().enumerate() {
+            let address = &owner.addr;
             let left = u32::try_from(owners.len() - attempt).unwrap_or(u32::MAX);
             // If a retry is possible, split the remaining time so that a hanging owner cannot use all of it.
             let leaves_time = left > 1 && may_repeat && matches!(self.body, RetryBody::Buffered(..));
@@ -165,7 +171,7 @@ impl Outgoing<'_> {
                 false => self.until,
             };
             match self.send(owner, end).await? {
-                Attempt::TimedOut if leaves_time => reasons.push(format!("{owner} did not respond in time")),
+                Attempt::TimedOut if leaves_time => reasons.push(format!("{address} did not respond in time")),
                 Attempt::TimedOut => return Err(Refusal::timeout()),
                 Attempt::Response(response) => {
                     // 502 or 503 means that the owner is leaving or its proxy cannot reach it. Retry if possible.
@@ -174,27 +180,29 @@ impl Outgoing<'_> {
                         let outcome = if attempt == 0 { RouteOutcome::Forwarded } else { RouteOutcome::Retried };
                         return Ok((response, outcome));
                     }
-                    reasons.push(format!("{owner}: {}", response.status()));
+                    reasons.push(format!("{address}: {}", response.status()));
                 }
                 Attempt::Failed(error) => {
-                    reasons.push(format!("{owner}: {}", error.reason));
+                    reasons.push(format!("{address}: {}", error.reason));
+                    last_error = error.kind;
                     if !self.has_body() || (error.kind == SendErrorKind::Broken && !may_repeat) {
                         break;
                     }
                 }
             }
         }
-        Err(Refusal::unanswered(&reasons.join("; ")))
+        Err(Refusal::after(last_error, &reasons.join("; ")))
     }
 
     /// Sends the request to one instance and waits for the response until `end`.
-    pub(super) async fn send(&mut self, address: &str, end: Instant) -> Result<Attempt, Refusal> {
-        match self.send_once(address, end).await? {
+    pub(super) async fn send(&mut self, owner: &Peer, end: Instant) -> Result<Attempt, Refusal> {
+        self.forwarder.targets.address(&mut self.head, &owner.id);
+        match self.send_once(&owner.addr, end).await? {
             Attempt::Failed(error) if error.kind == SendErrorKind::Unprocessed && self.has_body() => {}
             attempt => return Ok(attempt),
         }
         // The server is closing the pooled connection, so open a new one.
-        self.send_once(address, end).await
+        self.send_once(&owner.addr, end).await
     }
 
     async fn send_once(&mut self, address: &str, mut end: Instant) -> Result<Attempt, Refusal> {
@@ -215,7 +223,7 @@ impl Outgoing<'_> {
             tokio::select! {
                 biased;
                 result = &mut sent => {
-                    return Ok(result.map_or_else(Attempt::Failed, |response| Attempt::Response(boxed(response, slot))));
+                    return Ok(result.map_or_else(Attempt::Failed, |response| answered(response, slot)));
                 }
                 // Progress in sending a streamed body restarts the deadline.
                 () = body.progress() => {
@@ -250,6 +258,14 @@ where
     B::Error: Into<BoxError>,
 {
     body.map_err(Into::into).boxed_unsync()
+}
+
+fn answered(response: Response<Incoming>, slot: OwnedSemaphorePermit) -> Attempt {
+    if response.headers().contains_key(MISDIRECTED_HEADER) {
+        let reason = "another process has taken over this address".to_owned();
+        return Attempt::Failed(SendError { kind: SendErrorKind::Misdirected, reason });
+    }
+    Attempt::Response(boxed(response, slot))
 }
 
 /// Boxes a response. Its body holds the in-flight permit until it is dropped.

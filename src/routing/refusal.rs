@@ -7,6 +7,8 @@ use http::{HeaderValue, Response, StatusCode, Version};
 use http_body_util::{BodyExt as _, Full};
 
 use super::ForwardedBody;
+use super::client::SendErrorKind;
+use super::target::MISDIRECTED_HEADER;
 use crate::actors::ring::watcher::route_counts::RouteOutcome;
 
 /// The reason why a request was not served.
@@ -38,12 +40,30 @@ impl Refusal {
         Self::new(StatusCode::BAD_GATEWAY, format!("no owner of this request's key answered: {failures}"))
     }
 
+    /// Like [`Refusal::unanswered`], but returns a 503 if the `last` attempt reached another process than the owner.
+    pub(super) fn after(last: SendErrorKind, failures: &str) -> Self {
+        let refusal = Self::unanswered(failures);
+        match last {
+            SendErrorKind::Misdirected => Self { status: StatusCode::SERVICE_UNAVAILABLE, ..refusal },
+            _ => refusal,
+        }
+    }
+
     pub(super) fn counted_as(self, outcome: RouteOutcome) -> Self {
         Self { outcome, ..self }
     }
 
     /// Returns a plain-text response, or a gRPC status for a gRPC request.
     pub(super) fn into_response(self, is_grpc: bool) -> Response<ForwardedBody> {
+        let is_misdirected = self.outcome == RouteOutcome::Misdirected;
+        let mut response = self.into_unmarked_response(is_grpc);
+        if is_misdirected {
+            response.headers_mut().insert(MISDIRECTED_HEADER, HeaderValue::from_static("1"));
+        }
+        response
+    }
+
+    fn into_unmarked_response(self, is_grpc: bool) -> Response<ForwardedBody> {
         let body = |text: String| Full::new(Bytes::from(text)).map_err(Into::into).boxed_unsync();
         if is_grpc {
             let mut response = Response::new(body(String::new()));

@@ -115,11 +115,16 @@ pub(super) enum Admission {
     Local(Option<ShardGuard>),
     /// The key's shard is not running on this node. Call [`TableRouter::locate`] with this key to find its owner.
     Elsewhere(u32),
+    /// The request was forwarded to another instance.
+    Refused(Refusal),
 }
 
 impl TableRouter {
     /// Decides without waiting whether a request is served locally.
-    pub(super) fn admit(&self, key: Option<u32>) -> Admission {
+    pub(super) fn admit(&self, key: Option<u32>, head: &mut Parts) -> Admission {
+        if let Err(refusal) = self.forwarder.targets.check(head) {
+            return Admission::Refused(refusal);
+        }
         let guard = match key.map(|key| (key, self.table.try_locate(key))) {
             None => None,
             Some((_, Some(Location::Local(guard)))) => Some(guard),
@@ -178,14 +183,14 @@ impl TableRouter {
         let mut outcome = RouteOutcome::Forwarded;
         let mut last_failure = None::<String>;
         loop {
-            let error = match request.send(&owner.addr, request.until).await? {
+            let error = match request.send(&owner, request.until).await? {
                 Attempt::Response(response) => return Ok((response, outcome)),
                 Attempt::TimedOut => return Err(last_failure.as_deref().map_or_else(Refusal::timeout, late)),
                 Attempt::Failed(error) => error,
             };
             let failure = format!("{}: {}", owner.addr, error.reason);
             let may_retry = match error.kind {
-                SendErrorKind::Unreachable | SendErrorKind::Unprocessed => true,
+                SendErrorKind::Unreachable | SendErrorKind::Unprocessed | SendErrorKind::Misdirected => true,
                 SendErrorKind::Broken if repeats_left > 0 => {
                     repeats_left -= 1;
                     true
@@ -194,12 +199,12 @@ impl TableRouter {
             };
             let is_self = self.table.ring().own_id() == Some(&*owner.id);
             if !may_retry || is_self || !request.has_body() || Instant::now() + RETRY_INTERVAL >= request.until {
-                return Err(Refusal::unanswered(&failure));
+                return Err(Refusal::after(error.kind, &failure));
             }
             owner = match timeout_at(request.until, self.next_owner(key, &owner)).await {
                 Ok(Ok(Some(next))) => next,
                 Ok(Err(error @ ShardError::TooManyWaiting { .. })) => return Err(self.refusal(&error)),
-                Ok(Ok(None) | Err(_)) | Err(_) => return Err(Refusal::unanswered(&failure)),
+                Ok(Ok(None) | Err(_)) | Err(_) => return Err(Refusal::after(error.kind, &failure)),
             };
             outcome = RouteOutcome::Retried;
             last_failure = Some(failure);
@@ -282,7 +287,11 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let (mut head, body) = request.into_parts();
-        let key = match self.router.admit((self.key)(&head)) {
+        let key = match self.router.admit((self.key)(&head), &mut head) {
+            Admission::Refused(refusal) => {
+                let response = self.router.refuse(refusal, &head);
+                return Box::pin(async move { Ok(response.map(Either::Right)) });
+            }
             Admission::Local(guard) => return serve(&mut self.inner, guard, head, body),
             Admission::Elsewhere(key) => key,
         };

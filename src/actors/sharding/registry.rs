@@ -95,7 +95,7 @@ impl Registry {
 
     /// Returns the gossip store and the membership state if gossip is currently the primary store, and so carries the
     /// claims.
-    pub(super) fn primary_gossip(&self) -> Option<&(Arc<GossipShared>, Arc<MembershipShared>)> {
+    pub(crate) fn primary_gossip(&self) -> Option<&(Arc<GossipShared>, Arc<MembershipShared>)> {
         let primary = self.mirror.as_ref().map_or_else(|| self.store.name(), |mirror| mirror.status.load().primary);
         self.gossip.as_ref().filter(|_| primary == StoreKind::Memberlist)
     }

@@ -28,8 +28,8 @@ pub(super) static WARNING_SIGNS: &[WarningSign] = &[
         metric: "annulus_routed_requests_total",
         text: "If the outcome `unanswered` rises, owners are down, or their `node.address` is wrong. If \
             `too_many_hops` rises, nodes disagree about the ring. If `overloaded` rises, too many forwarded \
-            requests are in flight. The outcomes `here`, `forwarded` and `retried` all mean that the request was \
-            served.",
+            requests are in flight. `misdirected` counts refused requests for an instance that had this node's address. \
+            The outcomes `here`, `forwarded` and `retried` all mean that the request was served.",
     },
     WarningSign { metric: "kv_request_duration_seconds", text: SLOW_STORE },
     WarningSign { metric: "consul_request_duration_seconds", text: SLOW_STORE },

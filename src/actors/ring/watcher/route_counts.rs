@@ -17,17 +17,20 @@ pub(crate) enum RouteOutcome {
     Unanswered,
     /// Too many requests were in flight.
     Overloaded,
+    /// Refused, because it was forwarded to another instance that had this address.
+    Misdirected,
 }
 
 impl RouteOutcome {
     /// All outcomes with their metric label values.
-    const ALL: [(Self, &str); 6] = [
+    const ALL: [(Self, &str); 7] = [
         (Self::Here, "here"),
         (Self::Forwarded, "forwarded"),
         (Self::Retried, "retried"),
         (Self::TooManyHops, "too_many_hops"),
         (Self::Unanswered, "unanswered"),
         (Self::Overloaded, "overloaded"),
+        (Self::Misdirected, "misdirected"),
     ];
 }
 
