@@ -8,6 +8,7 @@ mod labels;
 mod lost_packets;
 mod new_addresses;
 mod propagation;
+mod restarts;
 mod reused_addresses;
 mod srv_seeds;
 mod tls;

@@ -10,6 +10,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod address_swaps;
 mod afterwards;
 mod balancer;
 mod batch;

@@ -1,5 +1,5 @@
-//! Tests the incident that cluster labels prevent. A node dies, a node of another cluster gets its address, and the
-//! survivors keep gossiping to that address. Both clusters store a ring under the same key, as two installations of one
+//! Tests the incident that cluster labels prevent. A seed dies, a node of another cluster gets its address, and the
+//! survivors keep contacting that address. Both clusters store a ring under the same key, as two installations of one
 //! program do.
 //!
 //! Two clusters each lose their first node, and each starts a new node at the address of the other's dead one. Without
@@ -399,6 +399,12 @@ fn configure(step: Step, label: &str, memberlist: &mut MemberlistConfig) {
     memberlist.accepted_labels = step.also_accepts(label).map(str::to_owned).into_iter().collect();
 }
 
+/// Makes a node announce no process tag, like 0.1.6 or dskit. Only its label then protects it, which is the worst case.
+fn without_tag(memberlist: &mut MemberlistConfig) {
+    memberlist.compact_gossip = false;
+    memberlist.own_types_to_all = true;
+}
+
 /// A test case: cluster A's step in the label rollout, and whether data leaks into A (`into_us`) or into B
 /// (`into_them`).
 struct Case {
@@ -415,9 +421,12 @@ const fn case(step: Step, into_us: bool, into_them: bool) -> Case {
 async fn at_each_step(cases: &[Case], other: Option<&'static str>) {
     for &Case { step, into_us, into_them } in cases {
         println!("{step:?} beside {other:?}");
-        let (mut a, mut b) = Cluster::pair(2, move |name, _, config| match other {
-            Some(label) if name == "b" => config.memberlist.cluster_label = label.to_owned(),
-            _ => configure(step, name, &mut config.memberlist),
+        let (mut a, mut b) = Cluster::pair(2, move |name, _, config| {
+            without_tag(&mut config.memberlist);
+            match other {
+                Some(label) if name == "b" => config.memberlist.cluster_label = label.to_owned(),
+                _ => configure(step, name, &mut config.memberlist),
+            }
         });
         a.start().await;
         b.start().await;
@@ -485,6 +494,7 @@ async fn one_node_without_label_verification_exposes_the_whole_cluster() {
     // The local cluster is at the last step, except for the node that gets the reused address.
     let (mut a, mut b) = Cluster::pair(3, |name, number, config| {
         let step = if name == "a" && number == 4 { SendAll } else { Verify };
+        without_tag(&mut config.memberlist);
         configure(step, name, &mut config.memberlist);
     });
     a.start().await;

@@ -161,7 +161,7 @@ impl Swim {
                 self.on_push_pull_end(now, DialedPushPull { to, purpose: Purpose::Join(id) }, Contact::Failed(error));
             }
             Timer::JoinRetry(id, addr) => {
-                self.contact_address(now, addr, self.joins.failed_at(id, addr), Purpose::Join(id))
+                self.contact_address(now, addr, self.joins.failed_at(id, addr), Purpose::Join(id));
             }
             Timer::JoinWiden(id) => {
                 self.joins.widen(now, id, shared);

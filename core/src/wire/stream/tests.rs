@@ -117,7 +117,7 @@ fn only_the_dialer_sends_a_label() {
     assert_eq!(reason(&plain, &labelled("lab"), StreamSide::Accepted), Err("label_missing"));
     assert_eq!(reason(&lab, &labelled("other"), StreamSide::Accepted), Err("label_mismatch"));
     assert_eq!(reason(&lab, &PacketOptions::default(), StreamSide::Accepted), Err("label_mismatch"));
-    assert_eq!(reason(b"\xf4\x00", &PacketOptions::default(), StreamSide::Accepted), Err("label_empty"));
+    assert_eq!(reason(b"\xf4\x00\x08", &PacketOptions::default(), StreamSide::Accepted), Err("label_empty"));
     assert_eq!(reason(&plain, &labelled("lab"), StreamSide::Dialed), Ok(join()));
     assert_eq!(reason(&lab, &labelled("lab"), StreamSide::Dialed), Err("misplaced_type"));
 
