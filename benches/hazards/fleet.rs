@@ -112,6 +112,8 @@ impl Fleet {
         let mut config = node_config("", seed);
         config.node.address = "127.0.0.1:9095".to_owned();
         migrate_from_consul(&mut config, &self.options.consul, self.runtime_file.path(), Duration::from_millis(200));
+        // The hazards arise during an ungated flip, which is the only kind that dskit has.
+        config.migration.require_parity = false;
         config.rings = vec![RingConfig::named(RING).with(|ring| ring.heartbeat_period = HEARTBEAT)];
         config
     }

@@ -26,6 +26,7 @@
 //!    writers, and one queue of store requests, which batches and paces them.
 //! 3. `machines`: the state machines, which borrow the shared state.
 //!    - `write_path`: runs user operations on the primary, and mirrors their changes through the outbox
+//!    - `startup`: finds the store that the fleet reads
 //!    - `flip`: changes the primary
 //!    - `backfill`: copies existing keys to the secondary, and checks that every value fits there
 //!    - `sweep`: compares the values of all keys
@@ -72,6 +73,7 @@ pub use self::gates::verdict::{Blocker, FlipVerdict, minor_version, verdict_of};
 pub(crate) use self::machines::heartbeats::{Evidence, Extra, Track, live_entry};
 pub use self::machines::read::catch_up::CatchUp;
 pub use self::machines::read::{MonotonicRead, MonotonicWatch, Read};
+pub use self::model::atomic_delete::{NO_ATOMIC_DELETE, lacks_atomic_delete};
 pub use self::model::comparison::{ParityReport, ValueParity};
 pub use self::model::config::limits::{KeyCheck, Sizer};
 pub use self::model::config::side::Side;

@@ -21,8 +21,7 @@ use super::diagnostics::problem_code::ProblemCode;
 use super::diagnostics::problems::Severity;
 use super::protocol::{ReloadConfig, RuntimeRejected, RuntimeReloaded, drillable};
 use crate::config::runtime::{
-    CACHE_FILE, CacheError, MultiKvConfig, Poll, RuntimeConfig, RuntimeLoader, last_named_primary, load_last_good,
-    save_last_good,
+    CACHE_FILE, CacheError, MultiKvConfig, Poll, RuntimeConfig, RuntimeLoader, load_last_good, save_last_good,
 };
 use crate::env::Env;
 
@@ -41,11 +40,6 @@ pub struct RuntimeView {
     pub last_error: Option<String>,
     /// Number of successful loads that changed the configuration.
     pub reloads: u64,
-    /// A warning that the runtime configuration no longer names a primary store. It is set at startup, if an earlier
-    /// run's runtime configuration named a different primary than the static configuration does. The next configuration
-    /// change clears it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
 }
 
 impl RuntimeView {
@@ -76,8 +70,6 @@ pub(crate) struct ConfigShared {
     pub(crate) events: EventHub,
     /// Set if the node has two stores.
     pub(crate) followers: Option<Followers>,
-    /// The primary in the static configuration, if the node has two stores.
-    pub(crate) static_primary: Option<StoreName>,
     /// The node's custom stores, which the cached configuration may name.
     pub(crate) custom: Vec<StoreName>,
     /// Directory in which the last good configuration is saved for the next start.
@@ -107,7 +99,7 @@ impl ConfigWatcher {
     }
 
     fn apply(&mut self, reading: Option<PollResult>) {
-        let Some(PollResult { number, poll, good, hash, cached_config, named, misnamed }) =
+        let Some(PollResult { number, poll, good, hash, cached_config, misnamed }) =
             reading.filter(|reading| reading.number > self.applied)
         else {
             return;
@@ -150,51 +142,19 @@ impl ConfigWatcher {
             // Compare hashes, because `poll` can miss a change. The loader reports each change only once, and may have
             // reported it to a concurrent poll or to a poll during which the actor crashed.
             (_, Some(config)) if view.hash != hash => {
-                self.shared.events.clear(ProblemCode::RuntimePrimaryGone, "");
                 self.shared.events.publish(NodeEvent::RuntimeConfigChanged { hash: hash.clone() });
-                view = RuntimeView {
-                    config,
-                    hash,
-                    healthy: true,
-                    last_error: None,
-                    reloads: before.reloads + 1,
-                    warning: None,
-                };
+                view = RuntimeView { config, hash, healthy: true, last_error: None, reloads: before.reloads + 1 };
             }
             _ => {
                 view.healthy = true;
                 view.last_error = None;
             }
         }
-        if before.hash.is_empty() && !view.hash.is_empty() && view.config.multi_kv_config.primary.is_none() {
-            view.warning = self.primary_gone(named);
-        }
         self.shared.view.store(Arc::new(view));
         // Wake the mirror after every poll, even if nothing changed, so that a crash cannot make it miss a change.
         if let Some(followers) = &self.shared.followers {
             followers.reloaded.do_send(RuntimeReloaded);
         }
-    }
-
-    /// Raises `runtime_primary_gone` and returns its text if `named` differs from the primary in the static
-    /// configuration. `named` is the primary that the runtime configuration selected before this node restarted. Called
-    /// when the first runtime configuration after the restart names no primary.
-    fn primary_gone(&self, named: Option<StoreName>) -> Option<String> {
-        let last = named?;
-        let primary = self.shared.static_primary?;
-        if last == primary {
-            return None;
-        }
-        let warning = format!(
-            "the runtime config names no primary store, but it named {last} before this node restarted. This node \
-             uses {primary} from its static configuration, while other nodes may still use {last}. Restore \
-             multi_kv_config until every node has its new static configuration"
-        );
-        self.shared.events.raise(ProblemCode::RuntimePrimaryGone, "", Severity::Warning, warning.clone());
-        self.shared
-            .events
-            .publish(NodeEvent::RuntimePrimaryGone { last: last.to_string(), primary: primary.to_string() });
-        Some(warning)
     }
 
     /// Reports sections that look like a misspelled `multi_kv_config`. Unknown sections are allowed because other
@@ -244,8 +204,6 @@ struct PollResult {
     hash: String,
     /// The copy cached by an earlier run. Loaded only if the files are unusable and no configuration is in effect yet.
     cached_config: Option<Result<CachedConfig, CacheError>>,
-    /// The primary store that a runtime configuration last named, according to the on-disk cache before this poll.
-    named: Option<StoreName>,
     /// A warning about ignored keys in the file that look like misspelled settings for this node.
     misnamed: Option<String>,
 }
@@ -279,9 +237,6 @@ async fn poll_files(shared: Arc<ConfigShared>) -> Option<PollResult> {
         let cached_config = cache
             .filter(|_| matches!(poll, Poll::Failed(_)))
             .and_then(|directory| CachedConfig::load(directory, &shared.custom));
-        // Read this only after `cached_config` has been loaded, so that it includes a primary named in that cached
-        // copy. A corrupt cache is ignored here, and reported by the code that needs the cache.
-        let named = cache.and_then(|directory| last_named_primary(directory, &shared.custom).ok().flatten());
         // Save before the new configuration takes effect. If the save fails, the stale cache file is moved aside before
         // the node acts on the new settings.
         if matches!(poll, Poll::Changed(_)) || shared.unsaved.load(Ordering::Relaxed) {
@@ -290,7 +245,7 @@ async fn poll_files(shared: Arc<ConfigShared>) -> Option<PollResult> {
         let number = shared.readings.fetch_add(1, Ordering::Relaxed) + 1;
         let good = loader.last_good().cloned();
         let misnamed = loader.misnamed_warning();
-        PollResult { number, poll, good, hash: loader.hash(), cached_config, named, misnamed }
+        PollResult { number, poll, good, hash: loader.hash(), cached_config, misnamed }
     });
     reading.await.ok()
 }

@@ -348,6 +348,10 @@ pub(crate) type ParityResult = Result<Arc<ParityReport>, String>;
 pub(crate) struct RestoreNow;
 message!(RestoreNow => ());
 
+/// Lets a pending flip pass these gates, given with the operator's reasons. The response names those that still block.
+pub(crate) struct OverrideGates(pub(crate) std::collections::BTreeMap<String, String>);
+message!(OverrideGates => Result<Vec<String>, String>);
+
 /// Reports that an operator has resolved a difference between the stores, so that all nodes compare them again.
 pub(crate) struct Resolved;
 message!(Resolved => ());

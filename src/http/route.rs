@@ -164,6 +164,7 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/migration/restore" "copy missing data from the secondary store to the primary" { POST migration::restore }
     "/api/v1/migration/resolve" "keep one store's version of a key, or discard the key" { POST migration::resolve }
     "/api/v1/migration/forget" "declare that a vanished node has stopped for good" { POST migration::forget }
+    "/api/v1/migration/override" "let a flip by the runtime file pass closed gates" { POST migration::override_gates }
     "/api/v1/migration/guide" "guided migration status, or move the fleet to another stage" {
         GET migration::guide, POST migration::lead
     } values

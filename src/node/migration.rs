@@ -1,14 +1,16 @@
 //! The public API for migrations between two stores.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use annulus_core::kv::{StoreError, StoreName};
 use annulus_core::migration::{MigrationStatus, ParityReport};
 
+use super::resolve::ResolveError;
 use super::{CompareError, Exit, Node, wait};
 use crate::actors::migration::mirror::history::MigrationHistory;
 use crate::actors::migration::mirror::progress::MigrationProgress;
-use crate::actors::protocol::{CompareStores, RestoreNow};
+use crate::actors::protocol::{CompareStores, OverrideGates, RestoreNow};
 use crate::actors::ring::watcher::shadow::ShadowStatus;
 use crate::actors::supervision::ask::{AskError, ask_once};
 use crate::task;
@@ -109,6 +111,21 @@ impl Node {
     pub async fn restore(&self) -> bool {
         let Some(mirror) = &self.system.mirror_actor else { return false };
         !self.is_observer() && mirror.send(RestoreNow).await.is_ok()
+    }
+
+    /// Lets the flip or rollback that the runtime file requests pass closed gates on this node. **That can hide or lose
+    /// data.** `reasons` maps each gate's name to a reason for the log.
+    ///
+    /// The override ends with that flip. Returns the names of the gates that still block it.
+    ///
+    /// # Errors
+    /// Returns [`ResolveError`] if this node has one store, a name is not a gate, or no flip waits for gates.
+    pub async fn override_gates(&self, reasons: BTreeMap<String, String>) -> Result<Vec<String>, ResolveError> {
+        let Some(mirror) = &self.system.mirror_actor else {
+            return Err(ResolveError::Refused("this node has only one store (kv.store is not multi)".to_owned()));
+        };
+        let response = mirror.send(OverrideGates(reasons)).await.map_err(|_| StoreError::Closed(StoreName::MULTI))?;
+        response.map_err(ResolveError::Refused)
     }
 
     /// Lists the keys under `kv.prefix` in the primary store that this node neither mirrors nor compares, because it

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::kv::StoreError;
+use annulus_core::migration::NO_ATOMIC_DELETE;
 use futures_core::future::BoxFuture;
 use futures_core::stream::BoxStream;
 
@@ -258,16 +259,13 @@ pub trait Backend: Send + Sync + 'static {
     /// Deletes `key` if it exists at `version`, and returns whether it did. Of concurrent calls that delete the same
     /// version, more than one may return `true`.
     ///
-    /// **The default is not atomic.** It reads, compares and deletes, so it loses a write that arrives in between.
-    /// Override it with one atomic step on the server.
+    /// This must be one atomic step on the server, or it loses a write that arrives between the check and the delete.
+    /// Only a migration calls it. The default returns a [`Refusal`], which closes the migration's gate `deletes`. A node
+    /// with two stores detects that at startup, by calling this method for a key that does not exist.
     fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
-        Box::pin(async move {
-            let matches = self.get(key, Consistency::Linearizable).await?.is_some_and(|found| found.version == version);
-            if matches {
-                self.delete(key).await?;
-            }
-            Ok(matches)
-        })
+        let _ = (key, version);
+        let refusal: BackendError = Refusal(NO_ATOMIC_DELETE.to_owned()).into();
+        Box::pin(std::future::ready(Err(refusal)))
     }
 
     /// Returns the reason if the server currently refuses the writes of all clients, for example because it is full.

@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_core::migration::NO_ATOMIC_DELETE;
 use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::{FutureExt as _, StreamExt as _};
 use rand::RngExt as _;
@@ -296,7 +297,7 @@ async fn delete_and_recreate(a: Client<'_>, b: Client<'_>, key: &str) -> Checked
     Ok(())
 }
 
-/// Does not check atomicity, which the default implementation lacks.
+/// Does not check atomicity. Accepts the default implementation, which deletes nothing.
 async fn conditional_deletes(a: Client<'_>, b: Client<'_>, key: &str) -> Checked {
     let old = a.put(key, b"old", None).await?;
     let new = a.put(key, b"new", Some(old.version)).await?;
@@ -308,7 +309,10 @@ async fn conditional_deletes(a: Client<'_>, b: Client<'_>, key: &str) -> Checked
         (new.version, false, None),
     ] {
         let before = b.get(key).await?;
-        let deleted = call("delete_if", || b.backend.delete_if(key, version)).await?;
+        let deleted = match call("delete_if", || b.backend.delete_if(key, version)).await {
+            Err(error) if error.contains(NO_ATOMIC_DELETE) => return Ok(()),
+            result => result?,
+        };
         if deleted != expected {
             return Err(format!(
                 "`delete_if` of version {version} returned {deleted} for {}",

@@ -160,6 +160,8 @@ async fn gossip_isolated_node_does_not_write_stale_heartbeats_to_consul() {
     // The last node has no seeds, and no other node knows it.
     let mut fleet = Fleet::empty(move |number, config| {
         migrates(config, &host, &path);
+        // The isolated node would block the flip.
+        config.migration.require_parity = false;
         if number == 5 {
             config.memberlist.join_members = vec![NOWHERE.to_owned()];
         }

@@ -59,6 +59,10 @@ impl Backend for Slow {
         self.data.delete(key)
     }
 
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        self.data.delete_if(key, version)
+    }
+
     fn watch<'a>(&'a self, prefix: &'a str) -> BackendFuture<'a, Option<Notifications>> {
         self.data.watch(prefix)
     }

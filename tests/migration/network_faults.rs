@@ -64,6 +64,8 @@ impl Move {
             config.rings[0].heartbeat_timeout = Duration::from_secs(9);
             config.rings[0].unregister_on_shutdown = false;
             config.runtime_config.file = vec![path.clone()];
+            // The flips must happen during the faults.
+            config.migration.require_parity = false;
             config.memberlist.leave_timeout = Duration::from_secs(2);
             customise(number, config);
         })

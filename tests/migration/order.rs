@@ -86,6 +86,8 @@ impl Fleet {
                 config.kv.set_multi("old".parse::<StoreName>().unwrap(), new);
                 config.kv.multi.keep_tombstones = keep_tombstones;
                 config.runtime_config.file = vec![paths[node].clone()];
+                // The tests choose the moment of each flip.
+                config.migration.require_parity = false;
                 config.runtime_config.period = Duration::from_millis(100);
             })
             .build_with(move |index, node| {

@@ -42,6 +42,10 @@ impl Backend for LateResponses {
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
         self.store.delete(key)
     }
+
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        self.store.delete_if(key, version)
+    }
 }
 
 #[test]
@@ -56,6 +60,8 @@ fn a_write_that_the_node_has_read_stays_visible_if_the_flip_precedes_its_acknowl
             .configure(move |_, config| {
                 config.kv.set_multi("old".parse::<StoreName>().unwrap(), new);
                 config.runtime_config.file = vec![path.clone()];
+                // The flip must overtake the response.
+                config.migration.require_parity = false;
                 config.runtime_config.period = Duration::from_millis(100);
             })
             .build_with(|_, node| node.values::<LwwMap<u32>>(PREFIX))

@@ -271,17 +271,19 @@ async fn joiner_tokens_only_in_gossip_close_the_parity_gate_despite_fresh_heartb
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn joiner_without_multi_kv_config_reports_fleet_on_other_store() {
+async fn joiner_with_an_outdated_runtime_file_reports_fleet_on_other_store() {
     let Some(consul) = Consul::start() else { return };
     let runtime = RuntimeFile::new(FLIPPED);
-    let without = RuntimeFile::new("overrides: {}\n");
+    let outdated = RuntimeFile::new("multi_kv_config: { primary: consul }\n");
     let host = consul.host();
     let path = runtime.path();
-    let other = without.path();
+    let other = outdated.path();
     let mut fleet = Fleet::start(2, move |number, config| {
         two_stores(config, StoreKind::Consul, StoreKind::Memberlist);
         config.kv.consul.host.clone_from(&host);
         config.runtime_config.file = vec![if number == 3 { other.clone() } else { path.clone() }];
+        // Otherwise the joiner follows the fleet.
+        config.migration.require_parity = number != 3;
     })
     .await;
     let joiner = fleet.add(3).await;
@@ -292,7 +294,7 @@ async fn joiner_without_multi_kv_config_reports_fleet_on_other_store() {
         assert!(!fleet::ring_ids(node).contains(&"node-3".to_owned()), "{:?}", ring_text(node));
         assert!(problem(node, "fleet_on_other_store").is_none());
     }
-    without.write(FLIPPED);
+    outdated.write(FLIPPED);
     wait_until_cleared(&joiner, "fleet_on_other_store").await;
     fleet.complete().await;
     fleet.stop().await;

@@ -129,8 +129,11 @@ mod slow {
     fn a_runtime_file_migration_lists_leases_and_a_node_that_missed_the_file() {
         let files = [(); 3].map(|()| RuntimeFile::new("multi_kv_config: { mirror_enabled: true }\n"));
         let paths = files.each_ref().map(RuntimeFile::path);
-        let (cluster, _) =
-            start("memberlist", move |number, config| config.runtime_config.file = vec![paths[number].clone()]);
+        let (cluster, _) = start("memberlist", move |number, config| {
+            config.runtime_config.file = vec![paths[number].clone()];
+            // One node returns to the old store without a mirror.
+            config.migration.require_parity = false;
+        });
         let apply = |files: &[RuntimeFile], mirror: bool, primary: &str| {
             for file in files {
                 file.write(&format!("multi_kv_config: {{ mirror_enabled: {mirror}, primary: {primary} }}\n"));

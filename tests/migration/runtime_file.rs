@@ -1,5 +1,7 @@
 //! Checks that an invalid runtime file during a migration is reported and changes nothing.
 
+mod gates;
+
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -237,80 +239,35 @@ async fn a_node_that_starts_without_its_file_holds_writes_until_it_appears() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restart_after_the_section_is_removed_warns_that_the_primary_changed() {
+async fn restart_after_the_section_is_removed_keeps_the_primary_on_the_disk() {
     let data = tempfile::tempdir().unwrap();
-    let file = RuntimeFile::new("multi_kv_config: {}\n");
-    let shared = customise(file.path());
-    let data_dir = data.path().display().to_string();
-    let mut fleet = Fleet::empty(move |number, config| {
-        shared(number, config);
-        config.node.data_dir.clone_from(&data_dir);
-    });
-    let warning = |node: &Node| node.runtime_config().unwrap().warning.clone();
-    let read =
-        async |node: &Node| until("the file is read", async || !node.runtime_config().unwrap().hash.is_empty()).await;
-    for (text, primary, warned) in [
-        // No primary has been set yet.
-        ("multi_kv_config: {}\n", StoreName::IN_MEMORY, false),
-        (FLIPPED, StoreName::MEMBERLIST, false),
-        // Whether the section was removed while the node was up or down, the node starts on the static primary.
-        ("# gone\n", StoreName::IN_MEMORY, true),
-        ("", StoreName::IN_MEMORY, true),
-        (MIRROR, StoreName::IN_MEMORY, true),
-        (FLIPPED_BACK, StoreName::IN_MEMORY, false),
-        ("# gone\n", StoreName::IN_MEMORY, false),
-    ] {
-        file.write(text);
-        let node = fleet.add(1).await;
-        read(&node).await;
-        until(&format!("{text:?} is in force"), async || standing(&node).0 == primary).await;
-        assert_eq!(warning(&node).is_some(), warned, "{text:?}: {:?}", warning(&node));
-        if warned {
-            let text = warning(&node).unwrap();
-            assert!(text.contains("named memberlist") && text.contains("uses inmemory"), "{text}");
+    let file = RuntimeFile::new("multi_kv_config: { primary: memberlist }\n");
+    let mut fleet = Fleet::empty(customise(file.path()));
+    let mut primary_at_start = async |has_file: bool, has_disk: bool| {
+        let mut config = fleet.config(1);
+        if !has_file {
+            config.runtime_config.file.clear();
         }
-        if text == FLIPPED {
-            let reloads = node.runtime_config().unwrap().reloads;
-            file.write("# gone\n");
-            until("the section is gone", async || node.runtime_config().unwrap().reloads > reloads).await;
-            assert_eq!((standing(&node).0, warning(&node)), (primary, None), "a running node keeps its primary");
+        if has_disk {
+            config.node.data_dir = data.path().display().to_string();
         }
+        fleet.nodes.push(Node::builder(config).memory_store(fleet.memory.clone()).start().await.unwrap());
+        fleet.complete().await;
+        let node = fleet.take("node-1");
+        let primary = node.primary_store();
         node.leave().await;
-        fleet.take("node-1");
-    }
-    // Restoring the section restores the primary and clears the warning.
-    file.write(FLIPPED);
-    let node = fleet.add(1).await;
-    read(&node).await;
-    node.leave().await;
-    fleet.take("node-1");
-    file.write("# gone\n");
-    let node = fleet.add(1).await;
-    until("it says so", async || warning(&node).is_some()).await;
-    let cache = data.path().join(CACHE_FILE);
-    let without_section = std::fs::read(&cache).unwrap();
-    file.write(FLIPPED);
-    fleet.primary(StoreKind::Memberlist).await;
-    assert_eq!(warning(&node), None);
-    node.leave().await;
-    fleet.take("node-1");
+        primary
+    };
+    assert_eq!(primary_at_start(true, true).await, StoreName::MEMBERLIST);
 
-    // The warning is also published as an event. Create the file only after startup, so that the test can subscribe
-    // before the node reads it.
-    std::fs::remove_file(&cache).unwrap();
-    file.remove();
-    let node = fleet.add(1).await;
-    let seen = record(&node);
-    std::fs::write(&cache, without_section).unwrap();
+    // No node has mirrored, so there is no migration record.
     file.write("# gone\n");
-    until("the event comes", async || {
-        let gone = |event: &NodeEvent| {
-            matches!(event, NodeEvent::RuntimePrimaryGone { last, primary } if last == "memberlist" && primary == "inmemory")
-        };
-        seen.lock().unwrap().iter().any(gone)
-    })
-    .await;
-    fleet.stop().await;
+    assert_eq!(primary_at_start(true, true).await, StoreName::MEMBERLIST);
+    assert_eq!(primary_at_start(false, true).await, StoreName::MEMBERLIST);
+    assert_eq!(primary_at_start(true, false).await, StoreName::IN_MEMORY);
+
+    file.write(FLIPPED_BACK);
+    assert_eq!(primary_at_start(true, true).await, StoreName::IN_MEMORY);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

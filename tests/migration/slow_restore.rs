@@ -67,6 +67,10 @@ impl Backend for SlowStore {
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
         self.store.delete(key)
     }
+
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        self.store.delete_if(key, version)
+    }
 }
 
 /// Two nodes that read gossip and mirror to the old store.

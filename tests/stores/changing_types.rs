@@ -92,6 +92,8 @@ fn two_stores(primary: &'static str, secondary: &'static str, file: &RuntimeFile
     Cluster::builder(2).backend("server", MemoryBackend::default()).configure(move |_, config| {
         config.kv.set_multi(name(primary), name(secondary));
         config.runtime_config.file = vec![path.clone()];
+        // Some tests need stores that differ.
+        config.migration.require_parity = false;
     })
 }
 

@@ -7,6 +7,7 @@ mod forget;
 pub(crate) mod guided;
 pub(crate) mod health_check;
 pub(crate) mod log;
+mod override_gates;
 pub(crate) mod plan;
 mod position;
 pub(crate) mod preflight;
@@ -132,6 +133,18 @@ pub(crate) enum MigrateCommand {
         #[arg(value_name = "NODE")]
         id: String,
     },
+    /// Let a flip or rollback that the runtime file requests pass closed gates. This can hide or lose data.
+    ///
+    /// The problem `flip_blocked` names the gates. Name every waiting node with --node. The override ends with that
+    /// flip. Exits with 1 if a node fails, has no waiting flip, or still waits for other gates.
+    ///
+    /// The steps of a guided migration have the flag --override instead.
+    #[command(after_help = "Example:\n  annulus migrate override 'parity=Consul is gone' --token-file admin.token")]
+    Override {
+        /// A gate to treat as open, with the reason for the nodes' logs.
+        #[arg(value_name = "GATE=REASON", required = true, value_parser = preflight::gate)]
+        gates: Vec<(String, String)>,
+    },
     /// Check whether a flip to the other store is safe, and list the blockers. Exits with 1 if it is not safe.
     ///
     /// Use --all or name every node with --node. Members that were not checked, and gates that are unknown, block the
@@ -179,6 +192,7 @@ impl MigrateCommand {
             Self::Resolve(resolve) => resolve.run(target, output).await,
             Self::Preflight { scope, overrides } => preflight::run(target, &scope, &overrides, output).await,
             Self::Forget { id } => forget::run(&target.client()?, &id, output).await,
+            Self::Override { gates } => override_gates::run(target, &gates, output).await,
             Self::Mirror(lead) => lead.run(target, (Stage::Dual, false), output).await,
             Self::Backfill(lead) => lead.run(target, (Stage::Shadow, false), output).await,
             Self::Flip { canary, check, lead } => lead.flip(target, canary, check.into_check()?, output).await,

@@ -24,6 +24,8 @@ async fn flips_lose_no_writes_when_consul_loses_its_leader_or_quorum() {
         two_stores(config, StoreKind::Consul, StoreKind::Memberlist);
         config.kv.consul.host.clone_from(&host);
         config.runtime_config.file = vec![path.clone()];
+        // The flips must happen while Consul has no leader.
+        config.migration.require_parity = false;
         config.rings[0].heartbeat_timeout = Duration::from_secs(10);
     })
     .await;

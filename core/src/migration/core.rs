@@ -20,6 +20,7 @@ use super::machines::repair::{Repair, Request};
 use super::machines::reporter::Reporter;
 use super::machines::restore::Restore;
 use super::machines::restore::after_crash::AfterCrash;
+use super::machines::startup::Startup;
 use super::machines::store_mismatch::StoreMismatch;
 use super::machines::sweep::Sweep;
 use super::machines::sweep::findings::Findings;
@@ -54,6 +55,7 @@ pub struct MultiCore {
     ops: Ops,
     deliveries: Deliveries,
     pub(super) backfill: Backfill,
+    startup: Startup,
     flip: Flip,
     pub(super) removals: Removals,
     restore: Restore,
@@ -102,6 +104,7 @@ impl MultiCore {
         let mut core = Self {
             flip: Flip::resume(&shared, now),
             shared,
+            startup: Startup::default(),
             ops: Ops::default(),
             deliveries: Deliveries::default(),
             backfill: Backfill::default(),
@@ -289,6 +292,7 @@ impl MultiCore {
                 self.evidence.clear();
             }
             Input::Unmirrored { store, keys } => self.record_unmirrored(store, keys),
+            Input::LacksAtomicDelete(side) => shared.lacks_atomic_delete[side.index()] = true,
             Input::Arrival(arrival) => self.arrival = arrival,
             Input::Shutdown { drain } => self.shutdown(now, drain),
         }
@@ -316,6 +320,7 @@ impl MultiCore {
             .flat_map(|outbox| [outbox.next_deadline(last), outbox.retractions.next_deadline(last)]);
         let machines = [
             shared.requests.next_deadline(last),
+            self.startup.retry_at.filter(|at| *at > last),
             self.backfill.next_deadline(last),
             self.parity.next_deadline(last),
             self.sweep.next_deadline(last),
@@ -348,6 +353,7 @@ impl MultiCore {
     fn pump(&mut self, now: Now) {
         self.last_pump = now.mono;
         self.shared.prune(now);
+        self.retry_startup(now);
         self.ops.step(&mut self.shared, now);
         self.removals.step(&mut self.shared, now);
         if self.drain_until.is_none() {
@@ -358,6 +364,7 @@ impl MultiCore {
             self.inspect_stores(now);
         }
         self.step_flip(now);
+        self.step_mirror_end(now);
         let may_inspect = self.may_inspect();
         if may_inspect {
             self.inspect_stores(now);
@@ -491,10 +498,8 @@ impl MultiCore {
             }
             Some(Job::Parity(reading, key)) => self.parity.on_result(shared, now, (reading, key), result),
             Some(Job::Sweep(job)) => self.sweep.on_result(shared, &mut self.repair, now, job, result),
-            Some(Job::Startup(_)) => {
-                if let Ok(TaskResult::Value(Some(record))) = result {
-                    shared.durable.record.learn(&record, now);
-                }
+            Some(Job::Startup(side, job)) => {
+                self.startup.on_result(shared, side, &job, result, now);
                 self.finish_startup(now);
             }
             Some(Job::Record(side)) => self.repair.on_record(shared, side, result),

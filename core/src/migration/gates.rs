@@ -56,11 +56,23 @@ impl Facts<'_> {
     /// Returns the gates that a flip waits for if `require_parity` is set.
     pub(super) fn closed_gates(&self, now: Now) -> Vec<Gate> {
         let mut gates = self.gates_of(Transition::RequireParity, now);
-        gates.retain(|gate| match self.shared.durable.primary {
-            Side::A => gate.objection.as_ref().is_some_and(require_parity_waits),
-            Side::B => self.blocks_file_rollback(gate, now),
-        });
-        gates
+        match self.shared.durable.primary {
+            Side::A => {
+                gates.retain(|gate| gate.objection.as_ref().is_some_and(require_parity_waits));
+                gates
+            }
+            Side::B => self.file_rollback_blockers(gates, now),
+        }
+    }
+
+    /// Returns the objection of the `deletes` gate, which exists only while it is closed.
+    pub(crate) fn deletes_objection(&self) -> Option<Objection> {
+        let side = [Side::A, Side::B].into_iter().find(|side| self.shared.lacks_atomic_delete[side.index()])?;
+        let reason = format!(
+            "deletes cannot be mirrored to {}, because its backend does not implement `Backend::delete_if`",
+            self.shared.config.name(side)
+        );
+        Some(Objection::Violated { reason })
     }
 
     /// Returns whether a rollback to the original primary is safe.

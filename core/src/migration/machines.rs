@@ -10,6 +10,7 @@ pub(super) mod removals;
 pub(super) mod repair;
 pub(super) mod reporter;
 pub(super) mod restore;
+pub(super) mod startup;
 pub(super) mod store_mismatch;
 pub(super) mod sweep;
 pub(super) mod write_path;

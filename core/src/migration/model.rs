@@ -1,6 +1,7 @@
 //! Settings, messages and plain data types, with the pure functions on them.
 
 pub(super) mod absence;
+pub(super) mod atomic_delete;
 pub(super) mod comparison;
 pub(super) mod config;
 pub(super) mod corrections;

@@ -45,6 +45,8 @@ pub(crate) struct Shared {
     pub(super) batches: Batches,
     /// For each side, the keys that it can never hold, with the reasons.
     pub(super) unstorable: [BTreeMap<Arc<str>, String>; 2],
+    /// For each side, whether it refuses every conditional delete.
+    pub(super) lacks_atomic_delete: [bool; 2],
     /// The actions for the actor, in order.
     pub(super) effects: VecDeque<Output>,
     /// The new primary, while a flip is copying the known values to it. Values seen in the meantime are sent there too.
@@ -99,6 +101,7 @@ impl Shared {
             requests: Requests::default(),
             batches: Batches::default(),
             unstorable: Default::default(),
+            lacks_atomic_delete: [false; 2],
             effects: VecDeque::new(),
             carry_over_to: None,
             restoring: false,

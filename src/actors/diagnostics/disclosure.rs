@@ -66,7 +66,6 @@ const PROBLEMS_WITHOUT_VALUES: &[ProblemCode] = &[
     RuntimeConfigRefused,
     RuntimeFileAwaited,
     RuntimeFileOverruled,
-    RuntimePrimaryGone,
     RuntimeSectionMisnamed,
     SeedUnreachable,
     SeedUnresolved,
@@ -174,7 +173,6 @@ impl Disclosure {
             | NodeEvent::InstanceState { .. }
             | NodeEvent::RuntimeConfigChanged { .. }
             | NodeEvent::RuntimeConfigRefused { .. }
-            | NodeEvent::RuntimePrimaryGone { .. }
             | NodeEvent::Flipped { .. }
             | NodeEvent::ProblemBegan { .. }
             | NodeEvent::ProblemEnded { .. }

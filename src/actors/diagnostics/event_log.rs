@@ -58,9 +58,6 @@ pub(super) fn event(node: &str, event: &NodeEvent, unlogged: u64) {
         NodeEvent::RuntimeConfigRefused { reason } => {
             log!(info, "runtime_config_refused", "rejected the runtime configuration", reason);
         }
-        NodeEvent::RuntimePrimaryGone { last, primary } => {
-            log!(info, "runtime_primary_gone", "the runtime configuration stopped naming a primary", last, primary);
-        }
         NodeEvent::ActorRestarted { actor, death } => {
             log!(info, "actor_restarted", "actor was restarted", actor, reason = death.reason(), cause = %death);
         }

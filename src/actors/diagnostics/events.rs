@@ -101,16 +101,6 @@ pub enum NodeEvent {
         /// Why it was rejected.
         reason: String,
     },
-    /// The node started with a runtime configuration that names no primary store, although an earlier one selected a
-    /// different primary than the static configuration does. This means that `multi_kv_config` was removed before the
-    /// static configuration was updated. The node reads and writes the static primary, while other nodes may still use
-    /// the other store.
-    RuntimePrimaryGone {
-        /// The primary that the runtime configuration last named.
-        last: String,
-        /// The store that is primary on this node.
-        primary: String,
-    },
     /// A step of a migration.
     Migration {
         /// The step's name, such as `mirror_enabled`, `phase` or `gate_closed`. It matches the log field `step`; the

@@ -111,6 +111,7 @@ impl fmt::Display for ProblemCode {
 pub(crate) const fn migration_code(fault: MigrationFault) -> ProblemCode {
     match fault {
         MigrationFault::FleetOnOtherStore => ProblemCode::FleetOnOtherStore,
+        MigrationFault::FlipBlocked => ProblemCode::FlipBlocked,
         MigrationFault::FlippedNodeMissing => ProblemCode::FlippedNodeMissing,
         MigrationFault::ForeignInstances => ProblemCode::ForeignInstances,
         MigrationFault::KeysHidden => ProblemCode::KeysHidden,
@@ -274,6 +275,13 @@ problem_codes! {
         remedy: "Give all nodes the same `multi_kv_config` in the runtime file. Compare the metric \
             `runtime_config_hash` to find the nodes that differ.",
         alert: "AnnulusPhasesDisagree",
+    }
+    FlipBlocked = "flip_blocked" {
+        explanation: "The runtime file has named another primary store for a heartbeat timeout, but a \
+            [gate](reference/gates.md) is not open. The node keeps reading its current primary, and flips once the \
+            gates open.",
+        remedy: "Fix the reported cause, or name the current primary in the runtime file again. To flip anyway, run \
+            `annulus migrate override GATE=REASON` with a `--node` for each waiting node.",
     }
     FlippedNodeMissing = "flipped_node_missing" {
         explanation: "A node vanished while it read the new store of a migration. It may only be cut off and still \
@@ -550,11 +558,6 @@ problem_codes! {
         explanation: "The runtime file contradicts a migration that is being run with the `annulus migrate` commands. \
             The commands take precedence over the file.",
         remedy: "Do not edit the file during the migration. To cancel, run `annulus migrate abort`.",
-    }
-    RuntimePrimaryGone = "runtime_primary_gone" {
-        explanation: "The runtime file used to select a primary store in `multi_kv_config`, but that section was \
-            missing when the node started. The node fell back to a different store, the one in `kv.multi.primary`.",
-        remedy: "Restore the section until the last node has restarted with `store: memberlist`.",
     }
     RuntimeSectionMisnamed = "runtime_section_misnamed" {
         explanation: "In the runtime file, the section `multi_kv_config` is misspelled (for example as \

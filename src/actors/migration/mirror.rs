@@ -39,8 +39,8 @@ use crate::actors::diagnostics::problem_code::{ProblemCode, migration_code};
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::members::Members;
 use crate::actors::protocol::{
-    CompareStores, CompleteRead, Delivered, Drain, GuidedSettings, ParityResult, PlanDeparture, ReserveRequests,
-    Resolved, RestoreNow, RuntimeRejected, RuntimeReloaded, WriteIntent, WriteRequest, drillable,
+    CompareStores, CompleteRead, Delivered, Drain, GuidedSettings, OverrideGates, ParityResult, PlanDeparture,
+    ReserveRequests, Resolved, RestoreNow, RuntimeRejected, RuntimeReloaded, WriteIntent, WriteRequest, drillable,
 };
 use crate::actors::supervision::ask::{Deferred, PendingReplies, deferred};
 use crate::actors::supervision::timer::CoreTimer;
@@ -332,6 +332,7 @@ impl Actor for Mirror {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.shared.budget.get_or_init(|| ctx.address().downgrade().recipient());
+        self.probe_deletes(ctx);
         ctx.run_interval(STATUS_PERIOD, |this, ctx| {
             this.update_members(ctx);
             this.list_unmirrored(ctx);
@@ -443,6 +444,16 @@ impl Handler<RestoreNow> for Mirror {
 
     fn handle(&mut self, _: RestoreNow, ctx: &mut Self::Context) {
         self.input(Input::RestoreRequested, ctx);
+    }
+}
+
+impl Handler<OverrideGates> for Mirror {
+    type Result = Result<Vec<String>, String>;
+
+    fn handle(&mut self, OverrideGates(reasons): OverrideGates, ctx: &mut Self::Context) -> Self::Result {
+        let blocked_by = self.core.override_gates(self.shared.env.now(), reasons);
+        self.pump(ctx);
+        blocked_by
     }
 }
 

@@ -1,14 +1,15 @@
 //! Starts the mirror and guide actors of a node with two stores.
 
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::Addr;
 use annulus_core::cold::{ColdSort as _, CollectMap as _};
 use annulus_core::guide::placeholders::Translation;
-use annulus_core::guide::{Ack, Chain, Coordinator, CoordinatorConfig, Patience, RingGates};
-use annulus_core::kv::{Codecs, LwwRegister, RecordCodec, SharedStore, StoreKind};
-use annulus_core::migration::{KeyCheck, MultiConfig, Record, Sizer};
+use annulus_core::guide::{Ack, Chain, Coordinator, CoordinatorConfig, MirrorSettings, Patience, RingGates};
+use annulus_core::kv::{Codecs, LwwRegister, RecordCodec, SharedStore, StoreKind, StoreName};
+use annulus_core::migration::{KeyCheck, MultiConfig, Record, RuntimeMulti, Side, Sizer};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rand::RngExt as _;
@@ -25,7 +26,9 @@ use crate::actors::membership::members::Members;
 use crate::actors::migration::mirror::Mirror;
 use crate::actors::migration::mirror::shared::{MirrorLinks, MirrorShared};
 use crate::actors::migration::multi_store::MultiStore;
+use crate::actors::protocol::GuidedSettings;
 use crate::config::Config;
+use crate::config::runtime::last_named_primary;
 
 /// Interval between the beacons that measure gossip delay during a guided migration. It is shortened if a ring's
 /// heartbeat timeout is under a minute.
@@ -53,6 +56,8 @@ pub(super) fn start_mirror(
     let [primary, secondary] = multi.names();
     let record_key = config.kv.full_key(&format!("annulus-migration/{}/record", multi.pair_name()));
     codecs.register_apart(&record_key, Arc::new(RecordCodec::<Record>::new("annulus.migration.record")));
+    let has_settings_source = !config.runtime_config.file.is_empty() || config.migration.enabled;
+    let had_flipped = last_primary(config) == Some(secondary);
     let settings = MultiConfig {
         record_key: (!config.node.observer).then(|| record_key.into()),
         primary,
@@ -62,8 +67,8 @@ pub(super) fn start_mirror(
         request_rate: multi.request_rate,
         prefixes: codecs.prefixes(),
         shared_prefix: Some(config.kv.full_key("")),
-        // Wait until the primary is known if either a runtime file or a guided migration can select it.
-        wait_for_runtime: !config.runtime_config.file.is_empty() || config.migration.enabled,
+        wait_for_runtime: has_settings_source || had_flipped,
+        last_primary: had_flipped.then_some(Side::B),
         own: config.node.id.clone(),
         joins: config.rings.iter().filter(|ring| ring.join).map(|ring| config.kv.full_key(&ring.key)).collect(),
         restore_timeout: defaults.restore_timeout.min(heartbeat_timeout),
@@ -83,10 +88,21 @@ pub(super) fn start_mirror(
     };
     let shared = MirrorShared::new(settings, codecs.clone(), sides, links, events.clone());
     let mirror = spawner.spawn("mirror", Mirror::new(shared.clone()));
+    if had_flipped && !has_settings_source {
+        // The configuration no longer has the runtime file, which counts like an empty one.
+        let empty = MirrorSettings { runtime: RuntimeMulti::default(), guided: false, retired: false };
+        mirror.do_send(GuidedSettings(empty));
+    }
     if let Some(gossip) = &shared.gossip {
         gossip.mirror.get_or_init(|| mirror.clone().recipient());
     }
     Ok(MirroredStores { store: MultiStore::new(shared.clone(), &mirror), shared, mirror })
+}
+
+/// Returns the primary that a runtime file last named on this node. The config watcher reports a damaged copy.
+fn last_primary(config: &Config) -> Option<StoreName> {
+    let directory = Some(&config.node.data_dir).filter(|directory| !directory.is_empty())?;
+    last_named_primary(Path::new(directory), &config.kv.custom_stores()).ok().flatten()
 }
 
 /// Starts the guide actor, which follows and leads guided migrations.

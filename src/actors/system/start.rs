@@ -374,7 +374,6 @@ fn start_config_watcher(
         view,
         events: events.clone(),
         followers,
-        static_primary: config.kv.is_multi().then(|| config.kv.multi.names()[0]),
         custom: config.kv.custom_stores(),
         cache: (!config.node.data_dir.is_empty()).then(|| PathBuf::from(&config.node.data_dir)),
         unsaved: AtomicBool::new(false),

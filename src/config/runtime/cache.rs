@@ -6,7 +6,7 @@
 //! configuration takes effect. The old file may name the wrong primary, and it is safer for a starting node to wait.
 //!
 //! When `multi_kv_config` is removed from the runtime file, a comment in the cache records the last primary that it
-//! named. A running node keeps using that primary, but a starting node does not (see [`last_named_primary`]).
+//! named. A starting node keeps that primary unless the stores show another (see [`last_named_primary`]).
 //!
 //! Each function takes the node's `custom` stores. The cache may name those and the built-in stores.
 

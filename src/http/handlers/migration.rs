@@ -1,6 +1,9 @@
 //! Handlers for store migration.
 
+use std::collections::BTreeMap;
+
 use ::http::StatusCode;
+use annulus_core::migration::gate_table::check_override;
 use annulus_core::ring::codec::RING_CODEC_ID;
 use annulus_core::ring::partition::PARTITION_RING_CODEC_ID;
 use annulus_core::sharding::BOARD_CODEC;
@@ -154,6 +157,31 @@ pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {
         Ok(()) => Ok(json(&serde_json::json!({ "forgotten": node }))),
         Err(ResolveError::Store(error)) => Err(error.into()),
         Err(refused) if call.node().is_observer() => Err(ApiError::forbidden(refused.to_string())),
+        Err(refused) => Err(ApiError::conflict(refused.to_string())),
+    }
+}
+
+/// The body of `POST /api/v1/migration/override`.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OverrideRequest {
+    gates: BTreeMap<String, String>,
+}
+
+pub(crate) async fn override_gates(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    call.node().migration().ok_or_else(single_store_error)?;
+    let OverrideRequest { gates } = serde_json::from_slice(&call.body).map_err(|error| {
+        ApiError::bad_request(format!(r#"the body must be JSON such as {{"gates": {{"parity": "REASON"}}}}: {error}"#))
+    })?;
+    if gates.is_empty() || gates.values().any(|reason| reason.trim().is_empty()) {
+        return Err(ApiError::bad_request("name at least one gate, and give a reason for each"));
+    }
+    gates.keys().try_for_each(|gate| check_override(gate)).map_err(ApiError::bad_request)?;
+
+    match call.node().override_gates(gates).await {
+        Ok(blocked_by) => Ok(json(&serde_json::json!({ "blocked_by": blocked_by }))),
+        Err(ResolveError::Store(error)) => Err(error.into()),
         Err(refused) => Err(ApiError::conflict(refused.to_string())),
     }
 }

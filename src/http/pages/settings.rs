@@ -135,7 +135,6 @@ pub(in crate::http) async fn runtime_config(call: Call) -> Result<Response, ApiE
                         strong { "▲ The file cannot be loaded, so its changes are not applied: " } (message(error))
                     }
                 }
-                @if let Some(warning) = &view.warning { p.alert { "▲ " (message(warning)) } }
                 @if view.hash.is_empty() { p.notice { "No runtime file has been loaded yet." } }
                 @else {
                     section.card {

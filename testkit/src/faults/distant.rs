@@ -60,6 +60,10 @@ impl Backend for DistantStore {
         delayed(move || self.values.delete(key))
     }
 
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        delayed(move || self.values.delete_if(key, version))
+    }
+
     fn watch<'a>(&'a self, prefix: &'a str) -> BackendFuture<'a, Option<Notifications>> {
         delayed(move || self.values.watch(prefix))
     }

@@ -63,4 +63,8 @@ impl Backend for Freezable {
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
         Box::pin(async move { self.thawed().await.delete(key).await })
     }
+
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        Box::pin(async move { self.thawed().await.delete_if(key, version).await })
+    }
 }

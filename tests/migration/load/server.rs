@@ -97,4 +97,8 @@ impl Backend for Server {
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
         self.store.delete(key)
     }
+
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        self.store.delete_if(key, version)
+    }
 }

@@ -284,6 +284,7 @@ mod through_consul {
         let start = |id: &str, seed: Option<&ClockedAgent>| {
             let stores = format!(
                 "kv: {{ store: multi, consul: {{ host: '{}', watch_rate_limit: 0 }} }}\n\
+                 migration: {{ require_parity: false }}\n\
                  runtime_config: {{ file: '{}', period: 200ms }}\n",
                 consul.host(),
                 runtime.display()

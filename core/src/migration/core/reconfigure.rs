@@ -1,7 +1,10 @@
 //! Applies changes of the primary store, the mirror setting and the key prefixes.
 
+use std::collections::BTreeMap;
+
 use super::MultiCore;
 use crate::clock::Now;
+use crate::migration::gates::check_override;
 use crate::migration::machines::flip::Swap;
 use crate::migration::machines::write_path::{retract, unconfirmed};
 use crate::migration::model::config::RuntimeMulti;
@@ -11,8 +14,8 @@ use crate::migration::shared::requests::job::Requester;
 use crate::shared_map::SharedMap;
 
 impl MultiCore {
-    /// Applies a runtime configuration. `is_held` means that the fleet is known to be waiting for the same flip.
-    pub(super) fn runtime(&mut self, now: Now, runtime: RuntimeMulti, is_held: bool) {
+    /// Applies a runtime configuration. `fleet_reads` is the store on which a starting node begins, if that is known.
+    pub(super) fn runtime(&mut self, now: Now, runtime: RuntimeMulti, fleet_reads: Option<Side>) {
         let config = &self.shared.config;
         let (a, b) = (config.primary, config.secondary);
         let wanted = match runtime.primary {
@@ -24,24 +27,27 @@ impl MultiCore {
                 return self.shared.event(MigrationEvent::RuntimeRefused { reason });
             }
         };
-        if let Some(on) = runtime.mirror_enabled.filter(|on| *on != self.shared.durable.mirror) {
-            self.switch_mirror(on, now);
-        }
-        let first = std::mem::take(&mut self.shared.durable.waiting);
-        if let Some(side) = wanted {
-            let was_pending = self.shared.durable.pending.is_some();
-            self.flip.request(&mut self.shared, side, now);
-            if !was_pending && self.flip.waits_for_gates(&self.shared) {
-                self.sweep.confirm(&self.shared, now);
+        if let Some(on) = runtime.mirror_enabled {
+            let changes = on != self.shared.durable.mirror;
+            let must_wait = changes && !on && wanted.is_some_and(|side| self.flips_need_mirror(side, now));
+            self.shared.durable.is_mirror_ending = must_wait;
+            if changes && !must_wait {
+                self.switch_mirror(on, now);
             }
+        }
+
+        let first = std::mem::take(&mut self.shared.durable.waiting);
+        if let Some(side) = fleet_reads.or(wanted).filter(|_| first) {
+            self.request_flip(side, now);
             // A node that has not read or written yet has nothing to compare or carry over, so it flips at once.
-            if first
-                && !is_held
-                && self.shared.durable.known.is_empty()
+            if self.shared.durable.known.is_empty()
                 && let Some(swap) = self.flip.swap(&mut self.shared, now)
             {
                 self.swap(now, swap, false);
             }
+        }
+        if let Some(side) = wanted {
+            self.request_flip(side, now);
         }
         if first {
             self.restore.check_at_startup(&mut self.shared, now);
@@ -52,6 +58,57 @@ impl MultiCore {
             self.shared.send_requests(now, |requester| requester == Requester::AfterCrash);
             self.ops.release(&mut self.shared, now);
         }
+    }
+
+    fn request_flip(&mut self, side: Side, now: Now) {
+        let was_pending = self.shared.durable.pending.is_some();
+        self.flip.request(&mut self.shared, side, now);
+        if !was_pending && self.flip.waits_for_gates(&self.shared) {
+            self.sweep.confirm(&self.shared, now);
+        }
+    }
+
+    /// Returns whether a running node has yet to pass its gates to `side`. They open only while every node mirrors, so
+    /// an earlier end of mirroring would leave that node on an abandoned store.
+    fn flips_need_mirror(&self, side: Side, now: Now) -> bool {
+        let shared = &self.shared;
+        let is_gated = shared.config.require_parity && !shared.guided && !shared.durable.waiting;
+        is_gated && (shared.durable.primary != side || self.facts().has_running_reader(side.other(), now))
+    }
+
+    /// Turns mirroring off once the flips that have delayed that are over.
+    pub(super) fn step_mirror_end(&mut self, now: Now) {
+        let durable = &self.shared.durable;
+        if !durable.is_mirror_ending || durable.pending.is_some() || self.drain_until.is_some() {
+            return;
+        }
+        if self.flips_need_mirror(durable.primary, now) {
+            return self.repair.visit_soon(&self.shared, now);
+        }
+
+        self.shared.durable.is_mirror_ending = false;
+        self.switch_mirror(false, now);
+        self.shared.publish();
+    }
+
+    /// Lets the pending flip pass the gates in `reasons`, which maps their names to the operator's reasons. Returns the
+    /// gates that still block it.
+    ///
+    /// # Errors
+    /// Returns a message if a name is not a gate, or no flip waits for gates.
+    pub fn override_gates(&mut self, now: Now, reasons: BTreeMap<String, String>) -> Result<Vec<String>, String> {
+        reasons.keys().try_for_each(|gate| check_override(gate))?;
+        if !self.flip.waits_for_gates(&self.shared) {
+            return Err(format!(
+                "this node reads {}, and no flip by the runtime file waits for its gates. Name the other store in the \
+                 runtime file first. In a guided migration, pass --override to the step instead",
+                self.shared.primary_name()
+            ));
+        }
+
+        self.flip.override_gates(&mut self.shared, reasons);
+        self.pump(now);
+        Ok(self.flip.closed_gates().map(str::to_owned).collect())
     }
 
     fn switch_mirror(&mut self, on: bool, now: Now) {

@@ -1,40 +1,52 @@
-//! Selects the primary of a node that starts while its runtime file asks for a gated flip.
-//!
-//! The fleet may have flipped long ago, or may still be waiting for its gates. The node reads the migration record to
-//! find out, because a restart must not take it past a closed gate. If no store has a record, it follows the file.
+//! Holds the first runtime configuration back until the node knows [which store the fleet reads](Startup).
 
 use super::MultiCore;
 use crate::clock::Now;
+use crate::migration::machines::startup::{Outcome, Startup};
 use crate::migration::model::config::RuntimeMulti;
-use crate::migration::model::config::side::Side;
-use crate::migration::model::message::Task;
-use crate::migration::shared::requests::job::{Job, Requester};
+use crate::migration::shared::requests::job::Requester;
 
 impl MultiCore {
-    /// Applies a runtime configuration, unless it must wait for the record.
+    /// Applies a runtime configuration, unless it must wait for the stores.
     pub(super) fn receive_runtime(&mut self, now: Now, runtime: RuntimeMulti) {
         let shared = &mut self.shared;
-        let is_gated =
-            shared.config.require_parity && !shared.guided && runtime.mirror_enabled.unwrap_or(shared.durable.mirror);
-        let waits = is_gated && shared.durable.waiting && runtime.primary == Some(shared.other_name());
-        let Some(key) = shared.config.record_key.as_ref().filter(|_| waits) else {
+        let is_binding = shared.guided || (runtime.primary.is_some() && !shared.config.require_parity);
+        let waits = shared.durable.waiting && !is_binding;
+        let Some(key) = shared.config.record_key.clone().filter(|_| waits) else {
             shared.durable.first_runtime = None;
-            return self.runtime(now, runtime, false);
+            let remembered = shared.config.last_primary.filter(|_| runtime.primary.is_none());
+            return self.runtime(now, runtime, remembered);
         };
         shared.durable.first_runtime = Some(runtime);
         if shared.requests.is_idle(Requester::Startup) {
-            for side in [Side::A, Side::B] {
-                shared.requests.submit(Job::Startup(side), side, Task::Get { key: key.clone() });
-            }
+            self.startup = Startup::begin(shared, &key);
         }
     }
 
-    /// Applies the waiting configuration once both stores have responded or failed.
+    /// Reads the stores again if neither has responded.
+    pub(super) fn retry_startup(&mut self, now: Now) {
+        if self.startup.retry_at.take_if(|at| *at <= now.mono).is_some()
+            && let Some(runtime) = self.shared.durable.first_runtime
+        {
+            self.receive_runtime(now, runtime);
+        }
+    }
+
+    /// Applies the waiting configuration once the stores' responses suffice.
     pub(super) fn finish_startup(&mut self, now: Now) {
         let shared = &mut self.shared;
-        if let Some(runtime) = shared.durable.first_runtime.take_if(|_| shared.requests.is_idle(Requester::Startup)) {
-            let is_held = shared.durable.record.shows_all_reading(shared.primary_name());
-            self.runtime(now, runtime, is_held);
+        let Some(runtime) = shared.durable.first_runtime else { return };
+        if !shared.requests.is_idle(Requester::Startup) {
+            return;
+        }
+
+        match self.startup.evaluate(shared, runtime, now) {
+            Outcome::Continues => {}
+            Outcome::Unknown => self.startup.retry_at = Some(now.mono + shared.config.request_timeout()),
+            Outcome::Reads(side) => {
+                shared.durable.first_runtime = None;
+                self.runtime(now, runtime, Some(side));
+            }
         }
     }
 }

@@ -1,12 +1,14 @@
 //! Selects the gates that block a rollback.
 //!
 //! A rollback is the remedy for a new store that has failed, so it never waits for evidence that needs that store. It
-//! waits only while the old store is known to lack data.
+//! waits only while the old store is known to lack data. A rollback by the runtime file follows no operator's preflight,
+//! so it also waits for a comparison of the values, as long as the new store works.
 
 use super::facts::Facts;
-use super::table::{ACCESS, MEMBERS, PRIMARY, PROPAGATION, Transition, require_parity_waits};
+use super::table::{ACCESS, DELETES, MEMBERS, PARITY, PRIMARY, PROPAGATION, Transition, require_parity_waits};
 use crate::clock::Now;
 use crate::kv::StoreKind;
+use crate::migration::model::config::side::Side;
 use crate::migration::model::objection::Objection;
 use crate::migration::model::status::Gate;
 
@@ -49,17 +51,47 @@ fn shows_missing_data(objection: &Objection, new_store_fails: bool) -> bool {
 }
 
 impl Facts<'_> {
-    /// Returns whether a gate blocks a rollback by the runtime file, with `require_parity`.
-    pub(super) fn blocks_file_rollback(&self, gate: &Gate, now: Now) -> bool {
+    /// Returns those of `gates` that block a rollback by the runtime file, with `require_parity`.
+    pub(super) fn file_rollback_blockers(&self, mut gates: Vec<Gate>, now: Now) -> Vec<Gate> {
+        let new_store_fails = self.shared.refused(now).is_some() || self.is_gossip_split(&gates, now);
+        gates.retain(|gate| self.blocks_file_rollback(gate, now));
+
+        // The `parity` gate has one objection, which can hide the one about values.
+        if !new_store_fails && !gates.iter().any(|gate| gate.name == PARITY) {
+            gates.extend(self.unequal_values(now).map(|objection| Gate::new(PARITY, Err(objection))));
+        }
+        gates
+    }
+
+    /// Returns whether a gate blocks that rollback, apart from its objections about values.
+    fn blocks_file_rollback(&self, gate: &Gate, now: Now) -> bool {
         let leaves_gossip = self.shared.primary_name() == StoreKind::Memberlist;
-        let concerns_new_store =
-            gate.name == ACCESS || (leaves_gossip && [MEMBERS, PROPAGATION].contains(&&*gate.name));
+        let is_irrelevant = [ACCESS, DELETES].contains(&&*gate.name)
+            || (leaves_gossip && [MEMBERS, PROPAGATION].contains(&&*gate.name));
         match &gate.objection {
-            _ if concerns_new_store => false,
-            // The file cannot override a gate, so the rollback does not wait for the operator.
+            _ if is_irrelevant => false,
             None | Some(Objection::ValuesDiffer { .. }) => false,
             Some(why) => require_parity_waits(why) && shows_missing_data(why, self.shared.refused(now).is_some()),
         }
+    }
+
+    /// Returns whether gossip is the primary, and lacks instances that still write to the old store. An instance that
+    /// has crashed does not count, because its queued writes are a reason to wait.
+    fn is_gossip_split(&self, gates: &[Gate], now: Now) -> bool {
+        let has = |wanted: fn(&Objection) -> bool| gates.iter().filter_map(|gate| gate.objection.as_ref()).any(wanted);
+        let lacks_members = has(|why| matches!(why, Objection::NotMembers { .. }));
+        let lacks_instances = !self.heartbeats.foreign(self.shared, self.shared.grace(), now).is_empty();
+        self.shared.primary_name() == StoreKind::Memberlist
+            && (lacks_instances || (lacks_members && self.heartbeats.is_secondary_ahead(self.shared)))
+    }
+
+    /// Returns the objection that values differ, or await a comparison that can succeed.
+    fn unequal_values(&self, now: Now) -> Option<Objection> {
+        let objection = self.sweep.objection(self.shared, || self.circumstances(now), now)?;
+        // A node with an instance notices a failed store by its heartbeats. One failed read excuses no known difference.
+        let has_no_instance = self.shared.config.joins.is_empty();
+        let is_excused = self.sweep.cannot_read(Side::B) && (objection.is_unknown() || has_no_instance);
+        (!is_excused).then_some(objection)
     }
 
     /// Returns an objection that shows that the old store lacks values, to replace `reported`.

@@ -91,6 +91,9 @@ gates! {
     SIZE = "size", Stores(|facts, _| facts.sizes.gate(SIZE, facts.shared)),
         &[Mirror, Backfill, Flip, RequireParity, Soak, Rollback], "Every value fits in the secondary",
         "Shrink or delete the values";
+    DELETES = "deletes", Stores(|facts, _| Some(Gate::new(DELETES, Err(facts.deletes_objection()?)))),
+        &[Mirror, Backfill, Flip, RequireParity], "Each custom store can delete a key at a given version",
+        "[Implement `delete_if`](backends.md#write-a-backend) as one atomic step";
     BACKFILL = "backfill", Writes(|facts, _| Gate::new(BACKFILL, facts.backfill.gate(facts.shared))),
         &[Backfill, Flip, RequireParity, Soak, Rollback], "Every key has been copied and verified",
         "Wait, or fix the reported error";
@@ -220,8 +223,8 @@ gates! {
         "Set `store: memberlist` in unused blocks, and migrate the others";
 }
 
-/// Returns whether a flip with `require_parity` waits for an objection of one of its gates. The runtime file cannot
-/// override a gate, so the flip skips the objections that need an override.
+/// Returns whether a flip with `require_parity` waits for an objection of one of its gates. It skips those that only an
+/// override ends, because a healthy fleet can have them, for example with dskit members.
 pub(super) const fn require_parity_waits(objection: &Objection) -> bool {
     !matches!(
         objection,

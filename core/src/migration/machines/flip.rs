@@ -10,7 +10,7 @@
 //! listing fails, the flip proceeds and carries over everything.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -46,6 +46,8 @@ struct Pending {
     delay_reported: bool,
     /// The gates that were closed at the last `FlipHeld` event.
     closed: Vec<Cow<'static, str>>,
+    /// The gates that the operator has overridden for this flip.
+    overridden: BTreeSet<String>,
 }
 
 #[derive(Debug)]
@@ -114,6 +116,22 @@ impl Flip {
             matches!(pending.stage, FlipStage::WaitingForGates) && shared.describe_unstorable(pending.to).is_none()
         };
         shared.config.require_parity && !shared.guided && self.0.as_ref().is_some_and(waits)
+    }
+
+    /// Lets the pending flip pass these gates, and reports the operator's reasons.
+    pub(crate) fn override_gates(&mut self, shared: &mut Shared, reasons: BTreeMap<String, String>) {
+        let Some(pending) = &mut self.0 else { return };
+        for (gate, reason) in reasons {
+            pending.overridden.insert(gate.clone());
+            shared.event(MigrationEvent::GateOverridden { gate, reason });
+        }
+    }
+
+    /// Returns the names of the gates that block the pending flip.
+    pub(crate) fn closed_gates(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().flat_map(|pending| {
+            pending.closed.iter().map(|gate| &**gate).filter(move |gate| !pending.overridden.contains(*gate))
+        })
     }
 
     /// Starts or advances the carry-over. `closed` lists the gates that block it. Returns the swap when the carry-over
@@ -193,12 +211,21 @@ impl Flip {
 
 impl Pending {
     const fn new(to: Side, since: Instant) -> Self {
-        Self { to, since, reason: None, stage: FlipStage::WaitingForGates, delay_reported: false, closed: Vec::new() }
+        Self {
+            to,
+            since,
+            reason: None,
+            stage: FlipStage::WaitingForGates,
+            delay_reported: false,
+            closed: Vec::new(),
+            overridden: BTreeSet::new(),
+        }
     }
 
     /// Returns whether the gates allow the flip. If not, records the reason. Emits an event only when the set of closed
     /// gates changes, because the numbers in their messages change constantly.
-    fn gates_allow(&mut self, shared: &mut Shared, closed: Vec<Gate>) -> bool {
+    fn gates_allow(&mut self, shared: &mut Shared, mut closed: Vec<Gate>) -> bool {
+        closed.retain(|gate| !self.overridden.contains(&*gate.name));
         let names: Vec<_> = closed.iter().map(|gate| gate.name.clone()).collect();
         if names.is_empty() {
             self.closed.clear();

@@ -201,6 +201,15 @@ impl Heartbeats {
         self.rings.values().any(|ring| ring.stalled)
     }
 
+    /// Returns whether the secondary has a heartbeat that this node has not seen in the primary.
+    pub(crate) fn is_secondary_ahead(&self, shared: &Shared) -> bool {
+        self.rings.iter().any(|(key, ring)| {
+            let primary = shared.durable.known.get(key).and_then(|value| value.downcast_ref::<Desc>());
+            let mut instances = primary.into_iter().flat_map(Desc::live);
+            instances.any(|(id, one)| ring.tracks.get(id).is_some_and(|track| track.confirmed > Some(one.timestamp)))
+        })
+    }
+
     /// Returns the instances that have written only to the secondary for at least `lasting`, and whose latest such
     /// write is within the heartbeat timeout.
     pub(crate) fn foreign(&self, shared: &Shared, lasting: Duration, now: Now) -> IdsByRing {

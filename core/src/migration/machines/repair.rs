@@ -156,6 +156,11 @@ impl Repair {
         self.visit_within(shared, TICK_INTERVAL, now);
     }
 
+    /// Schedules a visit, to learn which stores the other nodes read.
+    pub(crate) fn visit_soon(&mut self, shared: &Shared, now: Now) {
+        self.visit_within(shared, TICK_INTERVAL, now);
+    }
+
     /// Records that the secondary holds nothing under this key that did not come from the primary.
     pub(crate) fn mark_copied(&mut self, key: &str) {
         self.has_values = true;

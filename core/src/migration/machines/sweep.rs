@@ -140,6 +140,11 @@ impl Sweep {
         self.error.as_ref().map(|(_, error)| error.clone())
     }
 
+    /// Returns whether an error of the store `side` failed or paused the latest sweep.
+    pub(crate) fn cannot_read(&self, side: Side) -> bool {
+        self.error.as_ref().is_some_and(|(failed, _)| *failed == side)
+    }
+
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         self.due.filter(|due| self.current.is_none() && *due > now)
     }

@@ -44,6 +44,9 @@ pub struct MultiConfig {
     /// migration does not write to the wrong primary. Default: false, because a node without a runtime file would wait
     /// forever.
     pub wait_for_runtime: bool,
+    /// The primary that the runtime file last named before this process started, according to the node's disk.
+    /// Default: `None`.
+    pub last_primary: Option<Side>,
     /// The initial retry delay. Default: 250 ms.
     pub retry_min: Duration,
     /// The maximum retry delay. Default: 30 s.
@@ -98,6 +101,7 @@ impl Default for MultiConfig {
             shared_prefix: None,
             record_key: None,
             wait_for_runtime: false,
+            last_primary: None,
             retry_min: Duration::from_millis(250),
             retry_max: Duration::from_secs(30),
             require_parity: false,
@@ -129,6 +133,11 @@ impl MultiConfig {
             Side::A => self.primary,
             Side::B => self.secondary,
         }
+    }
+
+    /// Returns the side of `store`, or `None` if it is neither of the two.
+    pub(crate) fn side_of(&self, store: StoreName) -> Option<Side> {
+        [Side::A, Side::B].into_iter().find(|side| self.name(*side) == store)
     }
 
     /// Returns whether the store on `side` is gossip.

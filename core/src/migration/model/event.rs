@@ -146,6 +146,13 @@ pub enum MigrationEvent {
         /// The blocker.
         reason: String,
     },
+    /// The operator let a pending flip pass a gate.
+    GateOverridden {
+        /// The gate's name.
+        gate: String,
+        /// The operator's reason.
+        reason: String,
+    },
     /// A newer runtime configuration cancelled a pending flip.
     FlipCancelled {
         /// The store that stays primary.
@@ -237,6 +244,7 @@ impl MigrationEvent {
             Self::OutboxHighWater { .. } => "outbox_high_water",
             Self::FlipBegun { .. } => "flip_begun",
             Self::FlipHeld { .. } => "flip_held",
+            Self::GateOverridden { .. } => "gate_overridden",
             Self::FlipCancelled { .. } => "flip_cancelled",
             Self::Flipped { .. } => "flipped",
             Self::RestoreStarted { .. } => "restore_started",
@@ -299,6 +307,7 @@ impl fmt::Display for MigrationEvent {
             }
             Self::FlipBegun { from, to } => write!(f, "flip from {from} to {to} started"),
             Self::FlipHeld { to, reason } => write!(f, "flip to {to} is blocked: {reason}"),
+            Self::GateOverridden { gate, reason } => write!(f, "gate {gate} was overridden: {reason:?}"),
             Self::FlipCancelled { stays } => write!(f, "flip cancelled, {stays} stays primary"),
             Self::Flipped { from, to, took, .. } => write!(f, "flipped from {from} to {to} in {took:?}"),
             Self::RuntimeRefused { reason } => write!(f, "runtime config refused: {reason}"),

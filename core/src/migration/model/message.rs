@@ -194,6 +194,8 @@ pub enum Input {
     Prefixes(Vec<String>),
     /// An operator requested a restore, which merges the secondary's data into the primary.
     RestoreRequested,
+    /// The store on this side refuses every conditional delete.
+    LacksAtomicDelete(Side),
     /// An operator resolved a difference between the stores.
     Resolved,
     /// The live gossip members, including this node.

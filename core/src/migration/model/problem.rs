@@ -5,6 +5,8 @@
 pub enum MigrationFault {
     /// Other instances use this node's secondary store as their primary.
     FleetOnOtherStore,
+    /// A flip by the runtime file has waited for its gates for a heartbeat timeout.
+    FlipBlocked,
     /// A node that had flipped has vanished, which keeps repair off.
     FlippedNodeMissing,
     /// Instances write to the secondary store but are not in the primary.

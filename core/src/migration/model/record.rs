@@ -90,6 +90,11 @@ impl Record {
         !self.all_read(store) || (self.stops > 0 && self.present().any(|report| report.since >= start))
     }
 
+    /// Returns whether the report of a node that has not left is still within its lifetime.
+    pub(crate) fn is_current(&self, now: Now) -> bool {
+        self.present().any(|report| now.unix_secs().saturating_sub(report.at) < REPORT_LIFETIME)
+    }
+
     /// Returns the primary in the latest report, even if its node has left.
     pub(crate) fn latest_primary(&self) -> Option<StoreName> {
         self.nodes.values().max().map(|report| report.primary)

@@ -10,6 +10,7 @@ use super::requests::{has_folder, peek};
 use crate::clock::Now;
 use crate::kv::codec::Scope;
 use crate::kv::{CasAction, CasFn, CasOutcome, Decide, Entry, StoreError, StoreKind, Value};
+use crate::migration::model::atomic_delete::lacks_atomic_delete;
 use crate::migration::model::config::side::Side;
 use crate::migration::model::message::{Input, OpEffect, OpId, OpKind};
 use crate::migration::model::order::time_of;
@@ -129,8 +130,11 @@ async fn delete(
                 }
                 let now = host.now();
                 effect = Effect::Removed { seen: Some(with_leftovers(value, copy.as_ref(), now)), at: time_of(now) };
-                if store.replace(key, version, None).await? {
-                    return Ok(effect);
+                match store.replace(key, version, None).await {
+                    Ok(true) => return Ok(effect),
+                    Ok(false) => {}
+                    Err(error) if lacks_atomic_delete(&error) => break,
+                    Err(error) => return Err(error),
                 }
             }
             Ok(None) => {
@@ -153,7 +157,8 @@ async fn delete(
             Err(error) => return Err(error),
         }
     }
-    // Like a single store's, this delete succeeds even if the key is unreadable or keeps changing.
+    // Like a single store's, this delete succeeds even if the key is unreadable or keeps changing, or if the store
+    // has no conditional delete.
     store.delete(key).await.map(|()| effect)
 }
 

@@ -31,6 +31,8 @@ pub struct Durable {
     pub(crate) waiting: bool,
     /// The first runtime configuration, while it waits for the migration record.
     pub(crate) first_runtime: Option<RuntimeMulti>,
+    /// Whether the runtime file has turned mirroring off, while some node still needs it to pass its gates.
+    pub(crate) is_mirror_ending: bool,
     /// The target of a pending flip.
     pub(crate) pending: Option<Side>,
     /// For each ring and shard table, the merge of all values delivered to readers or acknowledged to writers.
@@ -102,6 +104,7 @@ impl Durable {
             flipped_at: 0,
             waiting: config.wait_for_runtime,
             first_runtime: None,
+            is_mirror_ending: false,
             pending: None,
             known: SharedMap::default(),
             corrections: Corrections::default(),

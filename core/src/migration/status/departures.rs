@@ -51,6 +51,14 @@ impl Facts<'_> {
         Some(MigrationProblem { code: MigrationFault::FlippedNodeMissing, subject: new.to_string(), text })
     }
 
+    /// Returns whether the record shows a running node that reads the store `side`.
+    pub(crate) fn has_running_reader(&self, side: Side, now: Now) -> bool {
+        let store = self.shared.config.name(side);
+        let running = self.running_nodes(now);
+        let mut reports = self.shared.durable.record.known.nodes.iter();
+        reports.any(|(id, report)| report.primary == store && !report.has_left() && running.contains(id.as_str()))
+    }
+
     /// Returns the ids of this node, the live members and the live instances.
     fn running_nodes(&self, now: Now) -> BTreeSet<&str> {
         let mut running = BTreeSet::from([self.shared.config.own.as_str()]);

@@ -5,7 +5,7 @@ use crate::migration::gates::facts::Facts;
 use crate::migration::machines::sweep::findings::Finding;
 use crate::migration::model::config::side::Side;
 use crate::migration::model::problem::{MigrationFault, MigrationProblem};
-use crate::migration::model::status::{MAX_LISTED_KEYS, Rollback, summarize_names};
+use crate::migration::model::status::{MAX_LISTED_KEYS, Rollback, millis, summarize_names};
 use crate::plural::counted;
 use crate::wording::list;
 
@@ -23,6 +23,7 @@ impl Facts<'_> {
             self.mirror_behind(now),
             self.values_differ(),
             self.flipped_node_missing(now),
+            self.flip_blocked(now),
         ];
         of_stores
             .into_iter()
@@ -48,6 +49,25 @@ impl Facts<'_> {
             );
             Some(MigrationProblem { code: MigrationFault::ForeignInstances, subject: key.to_string(), text })
         })
+    }
+
+    /// Reports a flip that has waited for its gates for longer than a healthy fleet needs to open them.
+    fn flip_blocked(&self, now: Now) -> Option<MigrationProblem> {
+        let flip = self.flip.status(self.shared, now)?;
+        let overrides: Vec<_> = self.flip.closed_gates().map(|gate| format!("'{gate}=REASON'")).collect();
+        if overrides.is_empty() || flip.since_ms < millis(self.shared.config.heartbeat_timeout) {
+            return None;
+        }
+
+        let text = format!(
+            "the runtime file names {}, but this node still reads {}: {}. It flips once the gates open. To flip \
+             anyway, which can hide or lose data, run `annulus migrate override {}`",
+            flip.to,
+            self.shared.primary_name(),
+            flip.reason,
+            overrides.join(" ")
+        );
+        Some(MigrationProblem { code: MigrationFault::FlipBlocked, subject: flip.to.to_string(), text })
     }
 
     fn values_differ(&self) -> Option<MigrationProblem> {
@@ -115,7 +135,8 @@ impl Facts<'_> {
         });
         let unstorable = shared.keys_objection().map(|objection| objection.to_string());
         let too_large = self.sizes.too_large_for(shared).map(|objection| objection.to_string());
-        let lacks: Vec<_> = [waiting, too_large, unstorable].into_iter().flatten().collect();
+        let no_deletes = self.deletes_objection().map(|objection| objection.to_string());
+        let lacks: Vec<_> = [waiting, too_large, unstorable, no_deletes].into_iter().flatten().collect();
         if lacks.is_empty() {
             return None;
         }

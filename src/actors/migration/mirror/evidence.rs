@@ -9,7 +9,7 @@ use annulus_core::kv::beacons::BEACONS_KEY;
 use annulus_core::kv::gossip::durability::Primary;
 use annulus_core::kv::{StoreError, StoreKind};
 use annulus_core::migration::procedures::Host as _;
-use annulus_core::migration::{Input, Peer, Side, TableKey};
+use annulus_core::migration::{Input, Peer, Side, TableKey, lacks_atomic_delete};
 use annulus_core::swim::Mirroring;
 
 use super::Mirror;
@@ -52,6 +52,21 @@ impl Mirror {
             if let Some(disk) = self.shared.gossip.as_ref().and_then(|gossip| gossip.disk.get()) {
                 *disk.primary.lock() = Some(if is_central { Primary::Central } else { Primary::Gossip });
             }
+        }
+    }
+
+    /// Finds the custom stores without a conditional delete, by deleting a key that no node writes.
+    pub(super) fn probe_deletes(&self, ctx: &mut Context<Self>) {
+        let Some(record_key) = &self.shared.config.record_key else { return };
+        for side in [Side::A, Side::B].into_iter().filter(|side| self.shared.config.name(*side).is_custom()) {
+            let store = self.shared.side(side);
+            let key = format!("{record_key}-probe");
+            let probe = async move { store.replace(&key, 1, None).await };
+            ctx.spawn(probe.into_actor(self).map(move |result, this, ctx| {
+                if result.is_err_and(|error| lacks_atomic_delete(&error)) {
+                    this.input(Input::LacksAtomicDelete(side), ctx);
+                }
+            }));
         }
     }
 

@@ -92,6 +92,7 @@ fn log(event: &MigrationEvent) {
         MigrationEvent::GateClosed { gate, reason } => {
             step!(warn, event, gate = gate, reason = reason);
         }
+        MigrationEvent::GateOverridden { gate, reason } => step!(warn, event, gate = gate, reason = reason),
         MigrationEvent::OutboxHighWater { keys, oldest } => {
             step!(warn, event, keys = keys, oldest_ms = millis(*oldest));
         }

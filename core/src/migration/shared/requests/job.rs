@@ -53,8 +53,8 @@ impl Requester {
 /// The purpose of a request. Ready requests are sent in this type's sort order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Job {
-    /// Reads the migration record in one store, before the primary is known.
-    Startup(Side),
+    /// Reads one store, before the primary is known.
+    Startup(Side, StartupJob),
     /// Updates the migration record in one store.
     Record(Side),
     /// Reads the migration record in gossip, between visits.
@@ -89,7 +89,7 @@ impl Job {
             Self::Backfill(_) => Requester::Backfill,
             Self::Parity(..) => Requester::Parity,
             Self::Sweep(_) => Requester::Sweep,
-            Self::Startup(_) => Requester::Startup,
+            Self::Startup(..) => Requester::Startup,
             Self::Record(_) | Self::Lookout => Requester::Record,
             Self::Repair(_) => Requester::Repair,
             Self::Sizes(_) => Requester::Sizes,
@@ -98,6 +98,15 @@ impl Job {
             Self::AfterCrash(_) => Requester::AfterCrash,
         }
     }
+}
+
+/// A request that a starting node makes to learn which store the fleet reads.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StartupJob {
+    Record,
+    Ring(Arc<str>),
+    /// Lists the keys under a prefix.
+    Keys(String),
 }
 
 /// A store request made by a restore. Later steps sort first, so that values are not all held in memory at once.

@@ -98,6 +98,10 @@ fn steps() -> Vec<Step> {
             meaning: "A flip or a rollback is blocked. It continues when the blocker clears.",
         },
         Step {
+            example: MigrationEvent::GateOverridden { gate: text(), reason: text() },
+            meaning: "`annulus migrate override` let a pending flip or rollback pass a gate. `reason` is the operator's.",
+        },
+        Step {
             example: MigrationEvent::FlipCancelled { stays: store },
             meaning: "A pending flip or rollback was cancelled. `stays` names the store that remains the primary.",
         },
