@@ -120,6 +120,7 @@ pub use labels::by_address::HeardLabels;
 pub use labels::{ForeignLabels, MAX_FOREIGN_LABELS};
 pub use lifecycle::join::JOIN_GRACE;
 pub use lifecycle::leave_check::{LeaveTerms, UnconfirmedLeave};
+pub use members::census::{Census, Missing};
 pub use members::durable::Durable;
 pub use members::member::Member;
 pub use members::place::{MAX_ZONE_LEN, NodeRole, Place};
@@ -394,6 +395,11 @@ impl Swim {
     #[must_use]
     pub fn detours(&self) -> &Arc<BTreeMap<NodeName, Detour>> {
         self.probing.detours()
+    }
+
+    /// Returns the member that has most recently answered a probe, unless an earlier call has returned that answer.
+    pub fn take_responder(&mut self) -> Option<NodeName> {
+        self.probing.responder.take()
     }
 
     /// Returns whether members reach this node at its advertised address.

@@ -257,7 +257,7 @@ impl Membership {
     }
 
     fn publish_changes(&mut self) {
-        if self.publisher.publish_changes(&self.swim) {
+        if self.publisher.publish_changes(&mut self.swim) {
             self.report_members();
         }
     }

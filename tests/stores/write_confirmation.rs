@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use annulus::kv::{CasOutcome, LwwMap};
-use annulus::node::Concern;
+use annulus::node::{Concern, Unconfirmed, Witness};
 use annulus::testing::Cluster;
 use annulus::{JSON_PREFIX, Node};
 use annulus_testkit::cluster::fleet::{Fleet, WAIT_TIMEOUT, live_members};
@@ -93,7 +93,6 @@ fn only_the_larger_side_of_a_partition_confirms_a_fixed_majority() {
         let written = cluster.run(write(writer, &format!("{number} {concern:?}")));
         cluster.run(writer.confirm(&key, &written, concern, Duration::from_secs(2)))
     };
-    assert!(confirm(0, Concern::Majority).is_ok(), "the majority of the live members shrinks");
     assert_eq!(confirm(0, Concern::majority_of(5)).unwrap_err().by.len(), 1);
     assert!(confirm(0, Concern::majority_of(4)).is_err(), "half is not a majority");
     assert_eq!(confirm(2, Concern::majority_of(5)).unwrap().len(), 2);
@@ -105,6 +104,59 @@ fn only_the_larger_side_of_a_partition_confirms_a_fixed_majority() {
     };
     assert_eq!([put(0, "majority-of-5"), put(2, "majority-of-5")], [503, 200]);
     assert_eq!([put(2, "majority-of-0"), put(2, "majority-of-")], [400, 400]);
+}
+
+/// Writes through a node, and waits for `concern`.
+fn confirm_through(cluster: &Cluster, number: usize, concern: Concern) -> Result<Vec<Witness>, Unconfirmed> {
+    let writer = cluster.node(number);
+    let written = cluster.run(write(writer, &format!("{number} {concern:?}")));
+    cluster.run(writer.confirm(&format!("{JSON_PREFIX}flags"), &written, concern, Duration::from_secs(2)))
+}
+
+#[test]
+fn the_smaller_side_of_a_partition_never_becomes_a_majority() {
+    for (smaller, larger) in [(&[0][..], &[1, 2][..]), (&[0, 1], &[2, 3, 4])] {
+        let size = smaller.len() + larger.len();
+        let cluster =
+            Cluster::builder(size).configure(|number, config| config.node.zone = format!("zone-{number}")).start();
+        cluster.advance(Duration::from_secs(10));
+        cluster.cut(smaller, larger);
+        cluster.advance(Duration::from_secs(300));
+        assert_eq!(live_members(cluster.node(0)).len(), smaller.len());
+
+        for concern in [Concern::Majority, Concern::MajorityOfZones] {
+            let error = confirm_through(&cluster, 0, concern).unwrap_err();
+            assert_eq!(error.silent.len(), larger.len(), "{error}");
+            confirm_through(&cluster, size - 1, concern).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_majority_follows_a_fleet_that_shrinks_by_crashes_and_leaves() {
+    let mut cluster = Cluster::new(5);
+    for number in [4, 3, 2] {
+        cluster.kill(number);
+        cluster.advance(Duration::from_secs(60));
+    }
+    assert_eq!(confirm_through(&cluster, 0, Concern::Majority).unwrap().len(), 1);
+    cluster.leave(1);
+    cluster.advance(Duration::from_secs(5));
+    assert_eq!(confirm_through(&cluster, 0, Concern::Majority).unwrap().len(), 0);
+}
+
+#[test]
+fn crashed_nodes_that_are_replaced_under_new_names_do_not_block_a_majority() {
+    let mut cluster = Cluster::new(2);
+    let mut newest = 1;
+    for _ in 0..5 {
+        cluster.advance(Duration::from_secs(2));
+        cluster.kill(newest);
+        newest = cluster.add();
+    }
+    cluster.advance(Duration::from_secs(120));
+    assert_eq!(confirm_through(&cluster, 0, Concern::Majority).unwrap().len(), 1);
+    assert_eq!(confirm_through(&cluster, newest, Concern::Majority).unwrap().len(), 1);
 }
 
 #[test]

@@ -33,16 +33,16 @@ pub trait Confirmer: Send + Sync {
 pub enum Concern {
     /// At least this many nodes, including this one. See also [`Concern::majority_of`].
     Nodes(usize),
-    /// More than half of the live members, including this node. Members that run other software count towards the total
-    /// but cannot confirm.
+    /// More than half of the fleet, including this node. Members that run other software count towards the total but
+    /// cannot confirm.
     ///
-    /// **This majority shrinks in a network partition.** Once the other side is considered dead, each side confirms
-    /// its own writes, even a single isolated node. [`Concern::majority_of`] does not shrink.
+    /// A failed member counts until this node has reached a majority without it, so the smaller side of a network
+    /// partition cannot confirm. A node counts only the members that it has met since its start.
     Majority,
     /// At least one node in more than half of the zones, including this node's zone. A member's zone is that of its
     /// instance in one of this node's rings. All members without a zone count as one zone.
     ///
-    /// Only zones with a live member count, so this majority also shrinks in a network partition.
+    /// A zone counts as long as one of its members counts for [`Concern::Majority`].
     MajorityOfZones,
 }
 
@@ -81,7 +81,7 @@ pub struct Unconfirmed {
     pub concern: Concern,
     /// The other nodes that confirmed the write.
     pub by: Vec<Witness>,
-    /// The live members that did not confirm in time or cannot confirm.
+    /// The members that did not confirm in time or cannot confirm.
     pub silent: Vec<String>,
     /// Whether an earlier removal has discarded the write. Both lists are then empty.
     pub is_discarded: bool,

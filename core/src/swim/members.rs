@@ -1,5 +1,6 @@
 //! The member table, its entries and their metadata.
 
+pub(super) mod census;
 pub(super) mod destination;
 pub(super) mod durable;
 mod former;

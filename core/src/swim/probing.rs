@@ -37,6 +37,8 @@ pub(super) struct Probing {
     /// current one ends.
     overdue: bool,
     detours: Detours,
+    /// The target of the last successful probe, until the caller takes it.
+    pub(super) responder: Option<NodeName>,
 }
 
 /// The probe in progress.
@@ -172,6 +174,7 @@ impl Probing {
         let way = if by_helper { ProbeWay::Helpers } else { ProbeWay::Packets };
         self.detours.record(now, &probe.target, way);
         shared.answered_by(&probe.target, way);
+        self.responder = Some(probe.target);
         shared.awareness.improve();
         self.begin_overdue(now, shared);
         true
@@ -202,6 +205,7 @@ impl Probing {
             shared.effects.stats.probes_saved_by_stream += 1;
             self.detours.record(now, &probe.target, ProbeWay::Stream);
             shared.answered_by(&probe.target, ProbeWay::Stream);
+            self.responder = Some(probe.target);
             shared.awareness.improve();
             return None;
         }

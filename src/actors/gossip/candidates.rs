@@ -5,8 +5,10 @@ use std::sync::{Arc, Weak};
 
 use annulus_core::cold::ColdSort as _;
 use annulus_core::ring::Snapshot;
-use annulus_core::swim::{Member, Trailer};
+use annulus_core::swim::{Member, Missing, Trailer};
 use annulus_core::wire::{MemberState, NodeName};
+
+use crate::actors::membership::members::Members;
 
 /// A live member that is not an observer.
 pub(crate) struct Candidate {
@@ -24,7 +26,9 @@ pub(crate) struct Candidates {
     rings: Vec<Weak<Snapshot>>,
     /// Sorted by name.
     pub(crate) all: Vec<Candidate>,
-    /// The number of zones. Members without a zone share one.
+    /// The failed members that still count.
+    pub(crate) missing: Arc<Missing>,
+    /// The number of zones, including those of the missing members. Members without a zone share one.
     pub(crate) zones: usize,
     /// The positions in `all` of the members with a working disk, in the order in which to ask them. The order starts
     /// at this node and is the same for every write, so that concurrent writes share their syncs.
@@ -32,18 +36,24 @@ pub(crate) struct Candidates {
 }
 
 impl Candidates {
-    pub(crate) fn new(local: &str, members: &Arc<[Arc<Member>]>, rings: &[Arc<Snapshot>]) -> Self {
+    pub(crate) fn new(local: &str, members: &Members, rings: &[Arc<Snapshot>]) -> Self {
         let mut zones = BTreeMap::new();
-        let mut all = Vec::new();
-        for member in members.iter().filter(|member| member.is_live() && !member.is_observer()) {
-            let zone = rings.iter().find_map(|ring| Some(ring.instance(member.name.as_str())?.zone.to_string()));
+        let mut zone_of = |name: &NodeName| {
+            let zone = rings.iter().find_map(|ring| Some(ring.instance(name.as_str())?.zone.to_string()));
             let unused = zones.len();
+            *zones.entry(zone.unwrap_or_default()).or_insert(unused)
+        };
+        let mut all = Vec::new();
+        for member in members.list.iter().filter(|member| member.is_live() && !member.is_observer()) {
             all.push(Candidate {
                 name: member.name.clone(),
-                zone: *zones.entry(zone.unwrap_or_default()).or_insert(unused),
+                zone: zone_of(&member.name),
                 trailer: Trailer::of(&member.announced).unwrap_or_default(),
                 is_suspect: member.state != MemberState::Alive,
             });
+        }
+        for name in &members.missing.names {
+            zone_of(name);
         }
 
         let has_disk = |at: &usize| all[*at].trailer.durable.is_some_and(|disk| !disk.has_failed);
@@ -51,14 +61,28 @@ impl Candidates {
         disks.cold_sort_by_key(|at| (all[*at].is_suspect, all[*at].name.as_str() < local));
 
         let rings = rings.iter().map(Arc::downgrade).collect();
-        let mut candidates = Self { members: members.clone(), rings, all, zones: zones.len(), disks: Vec::new() };
+        let mut candidates = Self {
+            members: members.list.clone(),
+            rings,
+            all,
+            missing: members.missing.clone(),
+            zones: zones.len(),
+            disks: Vec::new(),
+        };
         candidates.disks = candidates.interleaved(disks);
         candidates
     }
 
     /// Returns `true` if the candidates were computed from these snapshots.
-    pub(crate) fn are_of(&self, members: &Arc<[Arc<Member>]>, rings: &[Arc<Snapshot>]) -> bool {
-        Arc::ptr_eq(&self.members, members) && self.rings.iter().map(Weak::as_ptr).eq(rings.iter().map(Arc::as_ptr))
+    pub(crate) fn are_of(&self, members: &Members, rings: &[Arc<Snapshot>]) -> bool {
+        Arc::ptr_eq(&self.members, &members.list)
+            && Arc::ptr_eq(&self.missing, &members.missing)
+            && self.rings.iter().map(Weak::as_ptr).eq(rings.iter().map(Arc::as_ptr))
+    }
+
+    /// Returns the least number of nodes that are a majority.
+    pub(crate) fn majority(&self) -> usize {
+        self.all.len().max(self.missing.fleet_size) / 2 + 1
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<&Candidate> {

@@ -69,8 +69,11 @@ impl Publisher {
 
     /// Publishes member changes immediately and other changes at most once per period. All state changes pass through
     /// the actor, so an idle node needs no timer for this. Returns whether a member changed.
-    pub(super) fn publish_changes(&mut self, swim: &Swim) -> bool {
+    pub(super) fn publish_changes(&mut self, swim: &mut Swim) -> bool {
         let now = self.shared.env.instant();
+        if let Some(responder) = swim.take_responder() {
+            self.shared.census.lock().answered(now, &responder);
+        }
         // Log the rejections first, so that a steady stream of member changes cannot postpone the log line.
         if now.saturating_duration_since(self.logged.1) >= REFUSAL_LOG_INTERVAL {
             self.logged.1 = now;
@@ -102,6 +105,7 @@ impl Publisher {
             || shown.probes_indirect_only != swim.stats().probes_saved_by_helpers
             || shown.zone_choices != swim.stats().zone_choices
             || !Arc::ptr_eq(&shown.detours, swim.detours())
+            || !Arc::ptr_eq(&shown.missing, self.shared.census.lock().missing())
             || (self.labels.0 != swim.label_changes() && now.saturating_duration_since(self.labels.1) >= LABELS_PERIOD)
     }
 
@@ -112,6 +116,7 @@ impl Publisher {
             list.sort_unstable_by(|a, b| a.name.cmp(&b.name));
             self.list = list.into();
             let own = &self.shared.local.name;
+            self.shared.census.lock().members_changed(self.shared.env.instant(), own, &self.list);
             self.shared.store.members.do_send(MembersChanged);
             let mut others = self.list.iter().filter(|member| member.is_live() && member.name != *own);
             let peers_read_own_types = others.clone().any(|member| member.reads_own_types());
@@ -137,6 +142,7 @@ impl Publisher {
         self.shared.members.store(Arc::new(Members {
             list: Arc::clone(&self.list),
             replaced: swim.replaced(),
+            missing: Arc::clone(self.shared.census.lock().missing()),
             health_score: swim.health_score(),
             queued_broadcasts: swim.queued_broadcasts(),
             queued_updates: swim.queued_updates(),

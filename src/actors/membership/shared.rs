@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use actix::{Actor, Addr, Context, Handler, Recipient};
 use annulus_core::backoff::Backoff;
 use annulus_core::kv::gossip::MergingPeers;
-use annulus_core::swim::{LocalNode, SwimConfig, Trailer};
+use annulus_core::swim::{Census, LocalNode, SwimConfig, Trailer};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -44,6 +44,8 @@ pub(crate) struct MembershipShared {
     /// Memory budget for peers' states and updates that are queued for the store.
     pub(crate) states: ByteBudget,
     pub(crate) members: Arc<ArcSwap<Members>>,
+    /// The members that count towards a majority.
+    pub(crate) census: Mutex<Census>,
     /// Whether some members do not support the compact encoding. Read by the store.
     pub(crate) needs_full_encoding: Arc<AtomicBool>,
     /// Whether restarted nodes must be reconnected within seconds. Set by shard tables.

@@ -17,8 +17,7 @@ impl Node {
     /// Waits until enough nodes have confirmed a gossip write, and returns those nodes.
     ///
     /// **Confirmation is not consensus, and does not make a compare-and-swap a lock.** Conflicting writes on different
-    /// nodes can all be confirmed, and are then merged. [`Concern::Majority`] counts only the members that this node
-    /// considers alive, so it succeeds on an isolated node. Use [`Concern::majority_of`] to prevent that.
+    /// nodes can all be confirmed, and are then merged.
     ///
     /// The write is sent directly to other nodes, and each acknowledges it. Only Annulus nodes can confirm. `key` is
     /// the full key including its prefix, and `written` is the result of the compare-and-swap.
@@ -96,7 +95,7 @@ impl Node {
             return Ok(by);
         }
         check_key()?;
-        Err(Unconfirmed::too_few(concern, by, tally.silent().collect()))
+        Err(Unconfirmed::too_few(concern, by, tally.silent().chain(tally.failed()).collect()))
     }
 
     /// Returns a tally of copies in memory, in which only this node has confirmed.

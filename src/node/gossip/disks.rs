@@ -99,6 +99,7 @@ impl Node {
 
 fn too_few(tally: Tally) -> NotOnDisks {
     let is_able = |name: &String| tally.able().any(|able| able.as_str() == name);
-    let (silent, without_disk) = tally.silent().partition(is_able);
+    let (mut silent, without_disk): (Vec<_>, Vec<_>) = tally.silent().partition(is_able);
+    silent.extend(tally.failed());
     NotOnDisks::too_few(tally.concern, tally.by.into_keys().collect(), silent, without_disk)
 }

@@ -45,11 +45,17 @@ impl Tally {
         self.candidates.all.iter().map(|one| one.name.to_string()).filter(|node| !self.by.contains_key(node))
     }
 
+    /// Returns the failed members that the concern still counts.
+    pub(super) fn failed(&self) -> impl Iterator<Item = String> {
+        let counts_failed = !matches!(self.concern, Concern::Nodes(_));
+        self.candidates.missing.names.iter().filter(move |_| counts_failed).map(NodeName::to_string)
+    }
+
     /// Returns the least number of further confirmations that can meet the concern.
     fn missing(&self) -> usize {
         match self.concern {
             Concern::Nodes(nodes) => nodes.saturating_sub(self.by.len()),
-            Concern::Majority => (self.candidates.all.len() / 2 + 1).saturating_sub(self.by.len()),
+            Concern::Majority => self.candidates.majority().saturating_sub(self.by.len()),
             Concern::MajorityOfZones => {
                 let reached: BTreeSet<_> =
                     self.by.keys().filter_map(|node| Some(self.candidates.find(node)?.zone)).collect();
@@ -74,8 +80,8 @@ impl Node {
         let rings: Vec<_> = self.system.rings.iter().map(|ring| ring.shared.snapshot.load_full()).collect();
         let members = self.members();
         let mut candidates = gossip.candidates.lock();
-        if !candidates.are_of(&members.list, &rings) {
-            *candidates = Arc::new(Candidates::new(self.gossip_name(), &members.list, &rings));
+        if !candidates.are_of(&members, &rings) {
+            *candidates = Arc::new(Candidates::new(self.gossip_name(), &members, &rings));
         }
         candidates.clone()
     }
