@@ -5,6 +5,7 @@ mod grpc_timeouts;
 mod modes;
 mod protocols;
 mod shards;
+mod targets;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
