@@ -102,8 +102,8 @@
 //!   owner of a key: briefly after any change, and for as long as a network partition lasts.
 //! - **Compare-and-swap is not a lock in gossip.** [`Kv::cas`](kv::Kv::cas) compares against the local copy only.
 //!   Concurrent calls on different nodes can all succeed, and their changes are merged.
-//! - **Gossip is not durable by default.** A write is lost if its node dies before passing it on, unless you wait for
-//!   [`Node::confirm`]. All values are lost if all nodes stop at once, unless you set `memberlist.durable`.
+//! - **Gossip acknowledges a write before other nodes have it.** The write is lost if its node dies before passing it
+//!   on, unless you wait for [`Node::confirm`]. Values survive a stop of all nodes in `node.data_dir`.
 //! - **Annulus does not store or replicate your data.** It tells you which instances own a key and when that changes.
 //!   Your service moves the data.
 //! - **Failure detection takes time.** With default settings, lookups return a crashed instance for about six seconds
@@ -128,7 +128,7 @@
 //! | `routing-tls` | no | TLS for forwarded requests |
 //! | `testing` | no | the `testing` module: clusters in virtual time for your own tests |
 //! | `tls` | no | TLS for gossip between nodes |
-//! | `durable` | no | `memberlist.durable`, which keeps values on disk |
+//! | `durable` | yes | Keeps the values of gossip in `node.data_dir` |
 //! | `dns-srv` | no | `dnssrv+name` and `dnssrvnoa+name` seeds in `join_members` |
 //! | `interfaces` | no | network interface names in place of addresses |
 //!

@@ -42,9 +42,9 @@
 //! Take the time for last-writer-wins values from [`Node::now`]. `Now::read` returns the real time, which has no
 //! relation to the cluster's clock.
 //!
-//! To test values on disk, set `memberlist.durable` and give each node a temporary `node.data_dir`. `Cluster::kill`
-//! loses the changes that were not synced, and `Cluster::leave` saves them. To simulate an old, empty or damaged disk,
-//! replace the file while its node is stopped.
+//! To test values on disk, give each node a temporary `node.data_dir`. `Cluster::kill` loses the changes that were not
+//! synced, and `Cluster::leave` saves them. To simulate an old, empty or damaged disk, replace the file while its node
+//! is stopped.
 //!
 // The example needs crates that the library does not depend on, so `tests/manual.rs` compiles it.
 #![cfg_attr(not(doctest), doc = include_str!("testing/actix_web.md"))]

@@ -18,7 +18,7 @@ const MAX_NAMED: usize = 5;
 #[cfg_attr(not(feature = "http"), allow(unreachable_pub))]
 #[non_exhaustive]
 pub struct Durability {
-    /// Whether the node has `memberlist.durable`.
+    /// Whether the node keeps values on disk.
     pub durable: bool,
     /// Whether it reports `disk_failed`.
     pub failed: bool,
@@ -68,7 +68,7 @@ pub(super) fn notice(system: &System) -> Option<Notice> {
     }
     (has_durable && !others.is_empty()).then(|| {
         notices::PARTLY_DURABLE.with(format!(
-            "Only some members keep the values on disk. Set memberlist.durable on {} too.",
+            "Only some members keep the values on disk. Give {} a node.data_dir too, and leave memberlist.durable on.",
             wording::list(others, MAX_NAMED)
         ))
     })

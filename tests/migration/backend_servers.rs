@@ -51,6 +51,7 @@ impl Servers {
             if let Some(host) = &consul {
                 config.kv.consul.host.clone_from(host);
             }
+            config.memberlist.durable = false;
             config.runtime_config.file.extend(file.clone());
             config.migration.enabled = file.is_none();
             config.migration.steady_for = Duration::from_secs(1);

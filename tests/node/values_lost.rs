@@ -19,6 +19,7 @@ fn start(more: fn(usize, &mut Config)) -> Cluster {
     let directory = tempfile::tempdir().unwrap();
     let builder = Cluster::builder(3).configure(move |number, config| {
         config.node.data_dir = directory.path().join(number.to_string()).display().to_string();
+        config.memberlist.durable = false;
         config.rings[0].num_tokens = 4;
     });
     let cluster = builder.configure(more).build_with(|_, builder| builder.values::<Map>(PREFIX)).start();

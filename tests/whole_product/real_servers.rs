@@ -83,6 +83,7 @@ async fn migrate(old: StoreKind, new: StoreKind) {
     let fleet = Fleet::empty(move |_, config| {
         config.kv.consul.host = hosts.0.clone();
         config.kv.etcd.endpoints = vec![hosts.1.clone()];
+        config.memberlist.durable = false;
         config.memberlist.left_ingesters_timeout = 10 * SECOND;
         config.memberlist.obsolete_entries_timeout = 10 * SECOND;
         config.migration.steady_for = SECOND;

@@ -56,6 +56,7 @@ async fn migrating_to(store: &'static str) -> (Node, impl Fn(&str) -> String) {
     let mut config = fleet::config(1);
     let [old, new] = ["redis", store].map(|name| name.parse::<StoreName>().unwrap());
     config.kv.set_multi(old, new);
+    config.memberlist.durable = false;
     config.migration.enabled = true;
     config.migration.steady_for = std::time::Duration::from_secs(1);
     config.http.listen = "127.0.0.1:0".to_owned();

@@ -1,14 +1,19 @@
 //! With default settings, a node refuses the operations whose result it would lose or get wrong.
 
 use annulus::JSON_PREFIX;
-use annulus::config::ReadyWithoutSeeds;
+use annulus::config::{ReadyWithoutSeeds, StoreKind, StoreName};
 use annulus::http::{Api, in_process};
 use annulus::kv::StoreError;
-use annulus::testing::RING;
+use annulus::migration::Stage;
+use annulus::node::GuideOrder;
+use annulus::stores::memory::Memory;
+use annulus::testing::{MemoryBackend, RING};
+use annulus_testkit::cluster::guided::wait_for;
 use futures_util::{FutureExt as _, StreamExt as _};
 
 use super::*;
 
+const GOSSIP_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
 const MANY_KEYS: usize = 1000;
 
 /// Starts nodes that are not in development mode. Those in `with_disk` have a data directory.
@@ -16,7 +21,7 @@ fn production(nodes: usize, with_disk: &'static [usize], configure: Configure) -
     let directory = tempfile::tempdir().unwrap();
     let builder = Cluster::builder(nodes).configure(move |number, config| {
         config.rings[0].num_tokens = 4;
-        config.memberlist.encryption_keys = vec!["MDEyMzQ1Njc4OWFiY2RlZg==".into()];
+        config.memberlist.encryption_keys = vec![GOSSIP_KEY.into()];
         if with_disk.contains(&number) {
             config.node.data_dir = directory.path().join(number.to_string()).display().to_string();
         }
@@ -166,4 +171,75 @@ fn a_node_that_is_always_ready_serves_values_without_seeds() {
     let cluster = with_isolated_node(ReadyWithoutSeeds::Always);
     assert!(read(&cluster, 1, "999").unwrap().is_none());
     write(&cluster, 1, "new").unwrap();
+}
+
+/// Starts two nodes that have a value in the store `old`, and can migrate it to gossip.
+fn migrating(old: &'static str, is_production: bool, configure: impl Fn(usize, &mut Config) + 'static) -> Cluster {
+    let mut builder = Cluster::builder(2);
+    if old != "inmemory" {
+        builder = builder.backend(old, MemoryBackend::default());
+    }
+    let builder = builder.configure(move |number, config| {
+        config.kv.set_multi(old.parse::<StoreName>().unwrap(), StoreKind::Memberlist);
+        config.memberlist.encryption_keys = vec![GOSSIP_KEY.into()];
+        config.migration.enabled = true;
+        config.migration.steady_for = Duration::ZERO;
+        config.rings[0].num_tokens = 4;
+        configure(number, config);
+    });
+    let memory = Memory::default();
+    let builder = builder.build_with(move |_, node| {
+        let node = node.memory_store(memory.clone()).values::<Map>(PREFIX);
+        if is_production { node.like_production() } else { node }
+    });
+    let cluster = builder.start();
+    write(&cluster, 0, "limits").unwrap();
+    cluster
+}
+
+fn reach(cluster: &Cluster, stage: Stage) {
+    cluster.run(cluster.node(0).guide_strict(GuideOrder::to(stage))).unwrap();
+    wait_for(cluster, 0, stage);
+}
+
+#[track_caller]
+fn assert_blocked(cluster: &Cluster, stage: Stage, consequence: &str) {
+    cluster.run(cluster.node(0).guide_strict(GuideOrder::to(stage))).unwrap();
+    cluster.advance(30 * SECOND);
+    let waits = cluster.run(cluster.node(0).guide_status()).unwrap().waits.concat();
+    assert!(waits.contains("disks: ") && waits.contains(consequence), "{waits}");
+    assert!(cluster.nodes().all(|node| node.stage() < Some(stage)));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_seal_waits_while_values_would_have_no_disk() {
+        let cluster = migrating("old", false, |_, _| ());
+        reach(&cluster, Stage::Flipped);
+        assert_blocked(&cluster, Stage::Sealed, "would lose the values");
+    }
+
+    #[test]
+    fn a_flip_waits_if_writes_would_be_refused_after_it() {
+        let cluster = migrating("old", true, |_, _| ());
+        reach(&cluster, Stage::Shadow);
+        assert_blocked(&cluster, Stage::Flipped, "would be refused");
+        write(&cluster, 1, "other").unwrap();
+    }
+
+    #[test]
+    fn a_disk_or_a_decision_or_an_old_store_in_memory_opens_the_seal() {
+        let directory = tempfile::tempdir().unwrap();
+        let with_disks = migrating("old", true, move |number, config| {
+            config.node.data_dir = directory.path().join(number.to_string()).display().to_string();
+        });
+        let decided = migrating("old", true, |_, config| config.memberlist.durable = false);
+        for cluster in [with_disks, decided, migrating("inmemory", false, |_, _| ())] {
+            reach(&cluster, Stage::Flipped);
+            reach(&cluster, Stage::Sealed);
+            write(&cluster, 1, "other").unwrap();
+        }
+    }
 }
