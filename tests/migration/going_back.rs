@@ -137,6 +137,7 @@ fn an_empty_key_that_was_deleted_after_the_seal_does_not_return_on_the_way_back(
                 true => config.kv.set_multi(gossip, old),
                 false => config.kv.set_multi(old, gossip),
             }
+            config.memberlist.durable = false;
             config.migration.enabled = true;
             config.migration.steady_for = Duration::ZERO;
         })

@@ -91,6 +91,7 @@ impl Fleet {
             config.kv.multi.mirror_timeout = 2 * READ_TIME;
             config.runtime_config.file = vec![path.clone()];
             config.node.data_dir = directory.join(number.to_string()).display().to_string();
+            config.memberlist.durable = false;
             config.memberlist.max_join_retries = 1;
             config.rings[0].num_tokens = 4;
             configure(config);
