@@ -52,7 +52,7 @@ pub use layers::compress::Compression;
 pub use layers::crc::CRC_HEADER;
 pub use layers::crypt::EncryptionVersion;
 pub use layers::label::{Label, MAX_LABEL};
-pub use layers::tag::{ProcessTag, TAG_HEADER, tagged};
+pub use layers::tag::{ProcessTag, TAG_HEADER, tagged_packet, tagged_request};
 pub(crate) use message::node_checksum;
 pub use message::{
     Ack, Alive, Dead, IndirectPing, MemberState, Message, Nack, NodeName, Ping, PushNode, PushPull, Source,

@@ -164,7 +164,8 @@ struct Encoded {
 /// compressed and encrypted packets.
 fn send_parts(target: &Member, parts: &[Bytes], last: &mut Option<Encoded>, shared: &mut Shared) {
     let Some(to) = target.destination().filter(|_| !parts.is_empty()) else { return };
-    let crc = target.supports_checksums();
+    // A tag replaces the checksum.
+    let crc = target.supports_checksums() && to.tag.is_none();
     last.take_if(|last| last.parts != parts || last.crc != crc);
     let encoded =
         last.get_or_insert_with(|| Encoded { parts: parts.to_vec(), crc, packets: shared.packets(parts, crc) });

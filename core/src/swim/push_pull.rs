@@ -26,7 +26,7 @@ use super::timers::Timer;
 use super::zones::Traffic;
 use crate::wire::message::{Ack, MemberState, Ping, PushNode, PushPull, StreamMessage};
 use crate::wire::stream::{MAX_ENCRYPTED, MAX_STREAM, MAX_USER_STATE};
-use crate::wire::{Label, PacketOptions, encode_reply, encode_request, tagged};
+use crate::wire::{Label, PacketOptions, encode_reply, encode_request, tagged_request};
 
 /// Maximum number of inbound push/pulls waiting for the local state. Further ones are closed immediately, and joining
 /// Annulus nodes are asked to retry.
@@ -276,7 +276,7 @@ impl PushPulls {
     ) -> Option<AcceptedPushPull> {
         if let OpenExchange::Outbound { dialed: DialedPushPull { to, purpose }, sent } = self.open.get_mut(&exchange)? {
             if !std::mem::replace(sent, true) {
-                let bytes = tagged(own_state(purpose.is_join(), user_state, None, shared), to.tag);
+                let bytes = tagged_request(own_state(purpose.is_join(), user_state, None, shared), to.tag);
                 let to = to.addr;
                 let timeout = shared.config.stream_timeout;
                 shared.effects.push(Output::OpenStream { exchange, to, bytes, expect_reply: true, timeout });

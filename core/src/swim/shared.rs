@@ -24,7 +24,7 @@ use super::zones::Zones;
 use crate::wire::message::{Message, NodeName, Ping, Source, StreamMessage, UserBroadcast, WireIp};
 use crate::wire::{
     COMPOUND_HEADER, COMPOUND_PART, ProcessTag, TAG_HEADER, encode_message, encode_packets, encode_request,
-    packet_overhead, tagged,
+    packet_overhead, tagged_packet, tagged_request,
 };
 
 /// See the [module](self).
@@ -153,9 +153,9 @@ impl Shared {
         self.send_parts(to, &[encode_message(message)], false);
     }
 
-    /// Sends encoded messages without adding broadcasts.
+    /// Sends encoded messages without adding broadcasts. A tag replaces the checksum.
     pub(super) fn send_parts(&mut self, to: Destination, parts: &[Bytes], crc: bool) {
-        let packets = self.packets(parts, crc);
+        let packets = self.packets(parts, crc && to.tag.is_none());
         self.send_packets(to, &packets);
     }
 
@@ -180,7 +180,7 @@ impl Shared {
     pub(super) fn send_packets(&mut self, to: Destination, packets: &[Bytes]) {
         for bytes in packets {
             self.effects.stats.packets_sent += 1;
-            self.effects.push(Output::SendPacket { to: to.addr, bytes: tagged(bytes.clone(), to.tag) });
+            self.effects.push(Output::SendPacket { to: to.addr, bytes: tagged_packet(bytes.clone(), to.tag) });
         }
     }
 
@@ -214,7 +214,7 @@ impl Shared {
         let exchange = self.effects.next_exchange();
         let bytes = encode_request(&StreamMessage::User(bytes), &self.config.packet, &mut self.effects.nonces);
         let timeout = self.config.stream_timeout;
-        let bytes = tagged(bytes, to.tag);
+        let bytes = tagged_request(bytes, to.tag);
         self.effects.push(Output::OpenStream { exchange, to: to.addr, bytes, expect_reply: false, timeout });
     }
 
@@ -229,7 +229,7 @@ impl Shared {
     pub(super) fn stream_request(&mut self, to: Destination, request: &StreamMessage, timeout: Duration) -> ExchangeId {
         let exchange = self.effects.next_exchange();
         let bytes = encode_request(request, &self.config.packet, &mut self.effects.nonces);
-        let bytes = tagged(bytes, to.tag);
+        let bytes = tagged_request(bytes, to.tag);
         self.effects.push(Output::OpenStream { exchange, to: to.addr, bytes, expect_reply: true, timeout });
         exchange
     }

@@ -1,7 +1,9 @@
 //! Carries the requests and responses of value transfers on streams.
 
 use annulus_core::kv::gossip::transfer::{Envelope, Outgoing, Response};
-use annulus_core::wire::{Compression, Label, PacketOptions, StreamMessage, encode_reply, encode_request, tagged};
+use annulus_core::wire::{
+    Compression, Label, PacketOptions, StreamMessage, encode_reply, encode_request, tagged_request,
+};
 use bytes::Bytes;
 
 use super::TransportShared;
@@ -17,7 +19,7 @@ pub(crate) async fn send(membership: &MembershipShared, request: Outgoing) -> Re
 
     let message = StreamMessage::User(request.message.encode());
     let options = for_pages(&membership.wire.options());
-    let bytes = tagged(encode_request(&message, &options, &mut membership.env.rng()), tag);
+    let bytes = tagged_request(encode_request(&message, &options, &mut membership.env.rng()), tag);
     let stream = OpenStream { to, bytes, expect_reply: true, timeout: membership.config.stream_timeout };
     let reply = membership.streams.send(stream).await.map_err(|error| error.to_string())?;
 

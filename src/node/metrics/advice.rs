@@ -103,7 +103,7 @@ pub(super) static REJECTIONS: &[Rejection] = &[
         metric: "annulus_packets_refused_total",
         reasons: &["for_another_process"],
         cause: "The traffic is meant for an earlier process at this address, of this cluster or another. That is normal \
-            after a restart, also for streams.",
+            after a restart, also for streams. Damaged packets can have this reason too.",
     },
     Rejection {
         metric: "annulus_packets_refused_total",

@@ -3,6 +3,9 @@
 //! On the wire: `f4 ‖ 00 ‖ tag`, at the start of a packet or of a dialed stream, before any label. The tag has four
 //! bytes, and its first bit is set, so it never starts like a message.
 //!
+//! In a packet, the other 31 bits are XORed with the CRC-32 of all that follows. A damaged packet then has a wrong tag, so
+//! it needs no checksum layer. Without that saving, tags would add a fifth to the traffic of an idle cluster.
+//!
 //! To other programs, this is a label header of length zero. memberlist and Annulus 0.1.6 drop such traffic even while
 //! they accept any label, and do not report it as another cluster's.
 //!
@@ -39,7 +42,7 @@ impl ProcessTag {
         Self(bytes)
     }
 
-    /// Returns the tag in the header at the start of a packet or request, if it has one.
+    /// Returns the tag at the start of a stream request, if it has one.
     #[must_use]
     pub fn in_header(bytes: &[u8]) -> Option<Self> {
         Self::read(bytes.strip_prefix(&PREFIX)?.get(..TAG_LEN)?)
@@ -49,6 +52,13 @@ impl ProcessTag {
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
         let bytes: [u8; TAG_LEN] = bytes.try_into().ok()?;
         (bytes[0] & MARKER != 0).then_some(Self(bytes))
+    }
+
+    /// Mixes in the checksum of `body`. A second call removes it.
+    fn mixed_with(self, body: &[u8]) -> Self {
+        let mut checksum = crc32fast::hash(body).to_be_bytes();
+        checksum[0] &= !MARKER;
+        Self(std::array::from_fn(|index| self.0[index] ^ checksum[index]))
     }
 
     pub(crate) const fn as_bytes(&self) -> &[u8] {
@@ -68,9 +78,20 @@ impl fmt::Debug for ProcessTag {
     }
 }
 
-/// Restricts an encoded packet or request to the process with this tag. Without a tag, any process accepts it.
+/// Restricts an encoded packet to the process with this tag. Without a tag, any process accepts it.
 #[must_use]
-pub fn tagged(encoded: Bytes, tag: Option<ProcessTag>) -> Bytes {
+pub fn tagged_packet(packet: Bytes, tag: Option<ProcessTag>) -> Bytes {
+    let mixed = tag.map(|tag| tag.mixed_with(&packet));
+    with_header(packet, mixed)
+}
+
+/// Like [`tagged_packet`], for a stream request.
+#[must_use]
+pub fn tagged_request(request: Bytes, tag: Option<ProcessTag>) -> Bytes {
+    with_header(request, tag)
+}
+
+fn with_header(encoded: Bytes, tag: Option<ProcessTag>) -> Bytes {
     match tag {
         Some(tag) => [&PREFIX[..], tag.as_bytes(), &encoded[..]].concat().into(),
         None => encoded,
@@ -79,8 +100,9 @@ pub fn tagged(encoded: Bytes, tag: Option<ProcessTag>) -> Bytes {
 
 /// Splits a packet into its tag, if it has one, and the rest.
 pub(crate) fn split(packet: &Bytes) -> (Option<ProcessTag>, Bytes) {
-    let tag = ProcessTag::in_header(packet);
-    (tag, packet.slice(tag.map_or(0, |_| TAG_HEADER)..))
+    let Some(mixed) = ProcessTag::in_header(packet) else { return (None, packet.clone()) };
+    let body = packet.slice(TAG_HEADER..);
+    (Some(mixed.mixed_with(&body)), body)
 }
 
 /// Returns whether `bytes` is the start of a header with a tag, whose rest has not arrived.
@@ -113,13 +135,13 @@ mod tests {
         for options in [PacketOptions::default(), PacketOptions { label, keyring, ..PacketOptions::default() }] {
             let message = Message::User(payload.clone());
             let bytes = encode_packets(&[encode_message(&message)], &options, true, &mut rng).remove(0);
-            let packet = decode_packet(&tagged(bytes, tag), &options).unwrap();
+            let packet = decode_packet(&tagged_packet(bytes, tag), &options).unwrap();
             assert_eq!((packet.tag, &packet.label, packet.messages), (tag, &options.label, vec![message]));
 
             let request = StreamMessage::User(payload.clone());
             let mut decoder = StreamDecoder::new(&options, StreamSide::Accepted);
             let mut decoded = None;
-            for byte in tagged(encode_request(&request, &options, &mut rng), tag) {
+            for byte in tagged_request(encode_request(&request, &options, &mut rng), tag) {
                 decoder.feed(&[byte]).unwrap();
                 decoded = decoder.poll().unwrap();
             }
@@ -128,10 +150,22 @@ mod tests {
     }
 
     #[test]
+    fn a_damaged_packet_loses_its_tag() {
+        let tag = Some(ProcessTag::random(&mut StdRng::seed_from_u64(1)));
+        let packet = tagged_packet(Bytes::from_static(b"\x08a user message"), tag);
+        assert_eq!(split(&packet).0, tag);
+        for bit in 0..8 * packet.len() {
+            let mut damaged = packet.to_vec();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_ne!(split(&damaged.into()).0, tag, "bit {bit}");
+        }
+    }
+
+    #[test]
     fn a_decoder_that_knows_no_tags_sees_an_empty_label() {
         let tag = Some(ProcessTag::random(&mut StdRng::seed_from_u64(1)));
-        let once = tagged(Bytes::from_static(b"\x08x"), tag);
+        let once = tagged_packet(Bytes::from_static(b"\x08x"), tag);
         assert_eq!(label::split(&once), Err(WireError::EmptyLabel));
-        assert_eq!(decode_packet(&tagged(once, tag), &PacketOptions::default()), Err(WireError::EmptyLabel));
+        assert_eq!(decode_packet(&tagged_packet(once, tag), &PacketOptions::default()), Err(WireError::EmptyLabel));
     }
 }
