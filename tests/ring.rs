@@ -7,6 +7,7 @@ mod hand_over;
 mod instance_problems;
 mod leaves;
 mod lookups;
+mod names;
 mod operations;
 mod partition_clocks;
 mod partition_owners;

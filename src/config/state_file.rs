@@ -13,6 +13,17 @@ use std::path::{Path, PathBuf};
 pub(crate) use self::directory::{Directory, Native};
 pub(crate) use self::sentinel::Sentinel;
 
+/// Returns the path of a ring's file in the data directory, or `None` if there is no such directory.
+pub(crate) fn of_ring(data_dir: &str, ring: &str, extension: &str) -> Option<PathBuf> {
+    // A ring's name may contain characters that a file name cannot.
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    let name: String = ring.bytes().map(encode).collect();
+    (!data_dir.is_empty()).then(|| Path::new(data_dir).join(format!("{name}.{extension}")))
+}
+
 /// Writes a temporary file, syncs it and renames it. Readers see either the old or the new file, even after a crash.
 ///
 /// # Errors

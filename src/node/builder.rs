@@ -208,9 +208,9 @@ impl NodeBuilder {
     /// ```
     ///
     /// After an error or a panic, the node reports the problem `hand_over_failed`, and repeats the call with the
-    /// current ring. A join or a leave waits until a call succeeds or `hand_over_timeout` expires. It then proceeds
-    /// with the problem `hand_over_late`, and [`Node::leave`] reports the hand-over as unfinished. A call for a change
-    /// of the ring is repeated until it succeeds.
+    /// current ring. A call for a join or for a change of the ring is repeated until it succeeds. A join that exceeds
+    /// `hand_over_timeout` stays JOINING with the problem `hand_over_late`, and starts again with twice the limit. A
+    /// leave gives up at that timeout, and [`Node::leave`] reports the hand-over as unfinished.
     ///
     /// A LEAVING instance must refuse data. The failure of a call that sends data is therefore only logged while a
     /// receiver is healthy and LEAVING, and for the first 3 s, in which the ring may not show that yet.

@@ -100,6 +100,7 @@ mod slow {
                 ring.name = "another-name".into();
                 ring.join = false;
                 current.get()(ring);
+                config.share_ring_key("another-name");
             }
         });
         let mut cluster = builder.start();

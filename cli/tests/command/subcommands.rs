@@ -758,7 +758,8 @@ mod slow {
         let config = format!(
             "{GOOD}kv: {{ store: multi, multi: {{ primary: inmemory, secondary: memberlist }} }}\nmigration: {{ enabled: true, steady_for: 1s }}\n"
         );
-        let agent = Agent::start(&config);
+        let agent =
+            Agent::start(&config.replace("num_tokens: 4", "num_tokens: 4, token_generation_strategy: balanced"));
         agent.eventually(&["migrate", "plan", "--output", "json"], |plan| plan["blockers"] == json!([]));
         let planned = agent.text(&["migrate", "flip", "--dry-run"]);
         assert!(planned.contains("wired → dual → shadow → flipped") && planned.contains("n1"), "{planned}");

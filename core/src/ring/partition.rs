@@ -11,6 +11,8 @@
 //! - `owners`, `replicas`: the instances that own and serve a partition.
 //! - `health`: the health of the owners, and the faults that need an operator.
 //! - `lifecycler`: an instance's maintenance of its partitions.
+//! - `name`: the ring's name, which keeps services apart that have the default key.
+//! - `saved`: the states that owners keep on disk.
 
 mod admission;
 mod codec;
@@ -20,9 +22,11 @@ pub(super) mod future_timestamps;
 mod health;
 mod lifecycler;
 mod merge;
+mod name;
 mod owners;
 mod replicas;
 mod ring;
+mod saved;
 mod shard;
 #[cfg(test)]
 mod tests;
@@ -37,4 +41,5 @@ pub use self::lifecycler::{PartitionConfig, PartitionLifecycler};
 pub use self::merge::merge_partitions_dskit;
 pub use self::replicas::PartitionReplicas;
 pub use self::ring::PartitionRing;
+pub use self::saved::SavedPartitions;
 pub use self::shard::PartitionShard;

@@ -57,6 +57,14 @@ impl UnknownFields {
         std::iter::from_fn(|| Field::next(&mut bytes).ok()?).last().map(|field| field.payload)
     }
 
+    /// Replaces a field with a number, or removes it.
+    pub(super) fn set_number(&mut self, tag: u32, number: Option<u64>) {
+        self.0.remove(&tag);
+        if let Some(number) = number {
+            Field { tag, payload: Payload::Varint(number) }.write(self.0.entry(tag).or_default());
+        }
+    }
+
     /// Adds a field. Fails if the total size then exceeds `most` bytes.
     pub(super) fn keep(&mut self, field: &Field<'_>, most: usize) -> Result<(), String> {
         field.write(self.0.entry(field.tag).or_default());

@@ -62,6 +62,7 @@ const PROBLEMS_WITHOUT_VALUES: &[ProblemCode] = &[
     ReturnedTooLate,
     RingDegraded,
     RingFailing,
+    RingKeyTaken,
     RuntimeConfigCached,
     RuntimeConfigRefused,
     RuntimeFileAwaited,

@@ -248,8 +248,9 @@ problem_codes! {
             `annulus kv accept-loss`.",
     }
     EntryOverwritten = "entry_overwritten" {
-        explanation: "Another process with the same `node.id` overwrites this node's ring entry. Lookups alternate \
-            between the two addresses. The problem clears like `id_taken`.",
+        explanation: "Another process with the same `node.id` has overwritten this node's ring entry. Lookups alternate \
+            between the two addresses until one process stops writing and reports `id_taken`. The problem clears \
+            about 90 s after the other process's last write.",
         remedy: "Give each node its own `node.id`, and restart the one that reports `id_taken`.",
         alert: "AnnulusDuplicateId",
     }
@@ -349,13 +350,14 @@ problem_codes! {
     HandOverFailed = "hand_over_failed" {
         explanation: "The application's function that [moves data to new owners](replication.md#hand-over-data) \
             returned the error in the message, or panicked. The node repeats the call, and the problem clears when it \
-            succeeds. A join or a leave waits for at most `hand_over_timeout`.",
+            succeeds. A leave waits for at most `hand_over_timeout`.",
         remedy: "Fix the cause of the error. Start and stop no further instances until the problem has cleared.",
     }
     HandOverLate = "hand_over_late" {
         explanation: "The application's function that [moves data to new owners](replication.md#hand-over-data) ran \
-            longer than `hand_over_timeout`. The instance joined or left anyway, so the new owners may lack data. The \
-            problem clears after ten minutes.",
+            longer than `hand_over_timeout`. A joining instance stays JOINING and repeats the call until it succeeds. \
+            A leave, or a join with `join_without_hand_over`, has proceeded, so the new owners may lack data. The \
+            problem then clears after ten minutes.",
         remedy: "Check the application's log, or raise `hand_over_timeout`.",
     }
     HeartbeatsLate = "heartbeats_late" {
@@ -372,9 +374,9 @@ problem_codes! {
         remedy: "Find the client that opens the connections, and block it.",
     }
     IdTaken = "id_taken" {
-        explanation: "Another node was already running with this `node.id` when this node started. After that \
-            node's last write, the problem lasts for the longest of these times: a heartbeat timeout plus a \
-            period, three periods and, in gossip, three push/pull intervals.",
+        explanation: "Another process with this `node.id` keeps the ring entry, usually because it started first. This \
+            node writes nothing to the ring. It takes the entry over when the other process leaves, or misses two to \
+            three heartbeats. In gossip, it waits for at least three push/pull intervals.",
         remedy: "Stop this node, or give it its own `node.id`.",
         alert: "AnnulusDuplicateId",
         not_ready: "always",
@@ -447,6 +449,7 @@ problem_codes! {
     }
     NotSaved = "not_saved" {
         explanation: "The node could not save a file that it needs for its next start: its tokens, its read-only flag, \
+            the states of its partitions, \
             its list of prefixes with values, or its copy of the runtime file. It retries the tokens after 1 to 60 s, \
             the flag every 5 s, the list every second, and the copy on each reload. If the saved copy is out of date, \
             it is renamed with the suffix `.outdated` and is not used.",
@@ -504,10 +507,10 @@ problem_codes! {
         not_ready: "once the node's own instance is unhealthy",
     }
     ReadOnlyFileNotUsed = "read_only_file_not_used" {
-        explanation: "The node could not read its saved read-only flag at startup, so an instance that was being \
-            drained may accept writes. The problem clears after ten minutes.",
-        remedy: "Run `annulus ring read-only RING` again if the instance is being drained. Otherwise delete the \
-            file.",
+        explanation: "The node could not read its saved read-only flag or partition states at startup, so an instance \
+            or a partition that was being drained may accept writes. The problem clears after ten minutes.",
+        remedy: "Run `annulus ring read-only RING` or `annulus partitions state` again if a drain is in progress. \
+            Otherwise delete the file.",
     }
     RestoreWaits = "restore_waits" {
         explanation: "During a migration, the node started with an empty gossip store while mirroring was on. It needs \
@@ -535,6 +538,15 @@ problem_codes! {
         remedy: "Restart the dead instances, or remove them with `annulus ring forget`. If no instance is dead, let \
             fewer instances join, leave or be read-only at a time.",
         alert: "AnnulusLookupsFail",
+    }
+    RingKeyTaken = "ring_key_taken" {
+        explanation: "The ring's `key` is not set, and the default key holds a ring with another name, probably that \
+            of another service. This node does not join that ring, and its lookups fail as in an empty ring. Instances \
+            of dskit and of Annulus 0.1.6 announce no name.",
+        remedy: "Give the ring its own `key`. To share the other ring, use its name or write its key. If the other \
+            service is gone, remove its entries with `annulus ring forget` or `annulus partitions forget`, and restart \
+            this node.",
+        not_ready: "always",
     }
     RuntimeConfigCached = "runtime_config_cached" {
         explanation: "The node started without a usable runtime file. It uses its saved copy, or waits if it has no \
@@ -582,8 +594,7 @@ problem_codes! {
     }
     ServerAwaited = "server_awaited" {
         explanation: "The agent is waiting for your server, at the address in `annulus agent --wait-for-port`, to \
-            accept connections. A joining instance stays JOINING until the server does, or until `hand_over_timeout` \
-            expires.",
+            accept connections. A joining instance stays JOINING until the server does.",
         remedy: "Start the server, or fix the address.",
     }
     ShardMessageLocalOnly = "shard_message_local_only" {

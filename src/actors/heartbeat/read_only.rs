@@ -90,13 +90,7 @@ fn path(config: &Config, ring: &RingConfig) -> Option<PathBuf> {
     if !ring.tokens_file_path.is_empty() {
         return Some(format!("{}.read-only", ring.tokens_file_path).into());
     }
-    // A ring's name may contain characters that a file name cannot.
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    let name: String = ring.name.bytes().map(encode).collect();
-    (!config.node.data_dir.is_empty()).then(|| Path::new(&config.node.data_dir).join(format!("{name}.read-only")))
+    state_file::of_ring(&config.node.data_dir, &ring.name, "read-only")
 }
 
 fn load(path: &Path) -> io::Result<Flag> {

@@ -3,6 +3,7 @@
 
 mod reports;
 pub(crate) mod shared;
+pub(crate) mod state_file;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,6 +16,8 @@ use annulus_core::kv::KeyChange;
 use annulus_core::ring::partition::{PartitionFaults, PartitionLifecycler, PartitionMonitor, PartitionRingDesc};
 
 use self::shared::PartitionRingShared;
+use self::state_file::PartitionsFile;
+use super::other_name;
 use crate::actors::diagnostics::events::NodeEvent;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
@@ -28,13 +31,15 @@ const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct PartitionRing {
     shared: Arc<PartitionRingShared>,
-    /// Whether the store has delivered the ring since this actor started.
-    seen: bool,
+    /// The last ring that the store has delivered since this actor started. It is published unless it has another name.
+    stored: Option<PartitionRingDesc>,
     /// Whether a write is in progress.
     writing: bool,
     /// Whether the actor is in the pause that follows each write. Without that pause, two nodes with the same id would
     /// overwrite each other in a tight loop.
     throttled: bool,
+    /// Whether the states of the partitions are being saved.
+    saving: bool,
     leaving: bool,
     /// Whether the published ring is current.
     fresh: bool,
@@ -44,7 +49,16 @@ pub(crate) struct PartitionRing {
 impl PartitionRing {
     pub(crate) fn new(shared: Arc<PartitionRingShared>) -> Self {
         let monitor = shared.monitor.clone();
-        Self { shared, seen: false, writing: false, throttled: false, leaving: false, fresh: false, monitor }
+        Self {
+            shared,
+            stored: None,
+            writing: false,
+            throttled: false,
+            saving: false,
+            leaving: false,
+            fresh: false,
+            monitor,
+        }
     }
 
     /// Raises or clears the problems about partitions and their owners. An unreachable store has its own problem.
@@ -52,7 +66,7 @@ impl PartitionRing {
         let shared = &self.shared;
         let ring = shared.ring.load_full();
         let instances = shared.instances.as_ref().map(|ring| ring.load_full());
-        let faults = if self.fresh {
+        let faults = if self.fresh && shared.refusal().is_none() {
             self.monitor.check(shared.clock.corrected(shared.env.now()), &ring, instances.as_deref())
         } else {
             self.monitor = shared.monitor.clone();
@@ -100,15 +114,44 @@ impl PartitionRing {
         }));
     }
 
+    /// Updates the known states of this node's partitions, and saves them if the file lacks them.
+    fn save(&mut self, ctx: &mut Context<Self>) {
+        let shared = self.shared.clone();
+        let (Some(file), Some(keeper), Some(stored)) = (&shared.file, shared.keeper.get(), &self.stored) else {
+            return;
+        };
+        if shared.refusal().is_none() {
+            keeper.remember(stored, &mut file.latest.lock(), shared.clock.theirs(shared.env.now()));
+        }
+        if self.saving || !file.is_outdated() {
+            return;
+        }
+        self.saving = true;
+        let saved = self.shared.env.spawn_blocking(move || shared.file.as_ref().map_or(Ok(()), PartitionsFile::save));
+        ctx.spawn(saved.into_actor(self).map(|result, this, ctx| {
+            let result = result.unwrap_or_else(|error| Err(std::io::Error::other(error)));
+            this.saving = false;
+            if let Some(file) = &this.shared.file {
+                file.report(&result, &this.shared.events);
+            }
+            // The states may have changed meanwhile. After a failure, the next reconciliation tries again.
+            if result.is_ok() {
+                this.save(ctx);
+            }
+        }));
+    }
+
     /// Reconciles this node's partitions in the ring with their desired state.
     fn reconcile(&mut self, ctx: &mut Context<Self>) {
-        if self.writing || self.throttled || self.leaving || !self.seen || self.shared.keeper.get().is_none() {
+        self.save(ctx);
+        if self.writing || self.throttled || self.leaving || self.stored.is_none() || self.shared.keeper.get().is_none()
+        {
             return;
         }
         let shared = self.shared.clone();
         let now = shared.clock.theirs(shared.env.now());
         shared.reconciles.fetch_add(1, Ordering::Relaxed);
-        if shared.reconciled(Some(shared.ring.load().desc()), now).is_none() {
+        if shared.reconciled(self.stored.as_ref(), now).is_none() {
             return self.shared.events.clear(ProblemCode::PartitionsNotWritten, &self.shared.name);
         }
         self.writing = true;
@@ -182,7 +225,13 @@ impl StreamHandler<KeyChange> for PartitionRing {
                 }
             },
         };
-        self.seen = true;
+        self.stored = Some(ring.clone());
+        if let Some(guard) = &shared.name_guard {
+            guard.lock().observe_partitions(&ring);
+        }
+        let refusal = shared.refusal();
+        other_name::report(&shared.events, "partition_rings", &shared.name, &shared.key, refusal.as_ref());
+        let ring = if refusal.is_some() { PartitionRingDesc::default() } else { ring };
         if ring == *shared.ring.load().desc() {
             self.report();
             self.reconcile(ctx);
@@ -210,17 +259,17 @@ impl Handler<Shutdown> for PartitionRing {
 impl PartitionRing {
     /// Handles shutdown. The node stays an owner of its partitions unless `remove_owner_on_shutdown` is set.
     fn leave(&mut self, ctx: &mut Context<Self>) {
-        if self.writing {
-            // The pending write could undo the removal, so wait for it.
+        if self.writing || self.saving {
+            // A pending write could undo the removal, and a pending save may have the last change of a state.
             ctx.run_later(Duration::from_millis(50), Self::leave);
             return;
         }
         let shared = self.shared.clone();
         let work = async move {
-            match shared.own.as_ref().filter(|_| shared.remove_owner) {
-                Some(own) => shared.edit(|ring, now| Ok(Some(own.leave(ring, now)))).await.map(drop),
-                None => Ok(()),
+            if shared.own.is_none() || !shared.remove_owner {
+                return Ok(());
             }
+            shared.edit(|ring, now| Ok(shared.left(ring, now))).await.map(drop)
         };
         ctx.spawn(work.into_actor(self).map(|left, this, _| {
             this.shared.finished.send_replace(Some(left.map_err(|error| error.to_string())));

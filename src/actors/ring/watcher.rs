@@ -30,6 +30,7 @@ use self::members::RingMembers;
 use self::reports::RingReports;
 use self::shared::{RingShared, RingSource};
 use self::verdict::VerdictReports;
+use super::other_name;
 use crate::actors::diagnostics::events::NodeEvent;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
@@ -107,6 +108,18 @@ impl RingWatcher {
             }
             this.diagnosis = Some(ctx.run_later(DIAGNOSE_INTERVAL, Self::diagnose_outage));
         })));
+    }
+
+    /// Returns `true` if lookups must not use the ring because it has another name, and raises or clears that problem.
+    fn refuses(&self, desc: &Desc, now: Now) -> bool {
+        let shared = &self.shared;
+        let Some(guard) = &shared.name_guard else { return false };
+        let mut guard = guard.lock();
+        guard.observe(desc, shared.snapshot.load().options().heartbeat_timeout, now);
+        if matches!(shared.source, RingSource::Store(_)) {
+            other_name::report(&shared.events, "rings", &shared.name, &shared.key, guard.refusal());
+        }
+        guard.refusal().is_some()
     }
 
     /// Builds and publishes a snapshot of the ring. The cost is proportional to the size of the change.
@@ -262,6 +275,7 @@ impl StreamHandler<KeyChange> for RingWatcher {
         if let (true, Some(heartbeat)) = (change.fresh, self.shared.heartbeat.as_ref()) {
             heartbeat.do_send(RingObserved(desc.clone()));
         }
+        let desc = if self.refuses(&desc, now) { Desc::default() } else { desc };
         self.publish(&desc, ctx);
     }
 

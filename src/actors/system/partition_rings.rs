@@ -6,15 +6,18 @@ use std::sync::{Arc, OnceLock};
 use actix::Addr;
 use annulus_core::kv::Codecs;
 use annulus_core::ring::ClockOffset;
+use annulus_core::ring::name::NameGuard;
 use annulus_core::ring::partition::{
     CorrectedPartitionCodec, PartitionConfig, PartitionMonitor, PartitionRing, PartitionRingCodec, PartitionRingDesc,
 };
+use parking_lot::Mutex;
 
 use super::rings::RingEntry;
 use super::spawner::Spawner;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::ring::partitions::PartitionRing as PartitionRingActor;
 use crate::actors::ring::partitions::shared::PartitionRingShared;
+use crate::actors::ring::partitions::state_file::PartitionsFile;
 use crate::actors::ring::published::Published;
 use crate::config::{Config, PartitionRingConfig, RingConfig};
 use crate::stores::timed::NodeStore;
@@ -51,6 +54,7 @@ pub(super) fn start_partition_ring(
     let owned = ring.join.then(|| ring.numbers(&config.node.id).unwrap_or_default());
     let own = owned.map(|partitions| PartitionConfig {
         instance: config.node.id.clone(),
+        name: ring.checked_name(config),
         partitions,
         several: ring.multi_partition_ownership,
         min_partition_owners_count: ring.min_partition_owners_count as usize,
@@ -74,6 +78,8 @@ pub(super) fn start_partition_ring(
         monitor: PartitionMonitor::new(grace, ring.min_partition_owners_duration, ring.delete_inactive_partition_after),
         own,
         keeper: OnceLock::new(),
+        name_guard: ring.checked_name(config).map(|name| Mutex::new(NameGuard::new(name))),
+        file: PartitionsFile::open(config, ring, events),
         remove_owner: ring.remove_owner_on_shutdown,
         finished: watch::Sender::new(None),
         reconciles: AtomicU64::new(0),

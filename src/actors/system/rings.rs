@@ -90,6 +90,7 @@ pub(super) fn start_ring(
     let watcher_context = Context::<RingWatcher>::new();
     let heartbeat_context = ring.join.then(Context::<Heartbeat>::new);
     let links = RingLinks {
+        checked_name: ring.checked_name(config),
         own: ring.join.then(|| config.node.id.clone()),
         heartbeat_period: ring.heartbeat_period,
         removal_window: config.memberlist.removal_window,
@@ -154,6 +155,7 @@ fn start_shadow(
     let source = RingSource::Shadow(shadow.clone());
     let context = Context::<RingWatcher>::new();
     let links = RingLinks {
+        checked_name: ring.checked_name(config),
         own: None,
         heartbeat_period: ring.heartbeat_period,
         removal_window: config.memberlist.removal_window,

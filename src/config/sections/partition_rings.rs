@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use annulus_core::ring::MergeStrategy;
+use annulus_core::ring::name::RingName;
 use annulus_core::ring::tokens::SPREAD_INSTANCES;
 
 use crate::config::Config;
@@ -12,13 +13,16 @@ use crate::config::schema::section;
 use crate::config::spread_minimizing::numbered;
 use crate::config::units;
 
+const DEFAULT_KEY: &str = "ingester-partitions";
+
 section! {
     /// An item of the `partition_rings` list: a partition ring that this node reads and optionally owns partitions in.
     pub struct PartitionRingConfig {
         /// Name of the ring in the library API, pages and metrics. Required, and must be unique.
         pub name: String,
-        /// Key of the ring in the store, after kv.prefix. Mimir uses ingester-partitions.
-        pub key: String = "ingester-partitions".to_owned(),
+        /// Key of the ring in the store, after kv.prefix. If this is not written, the node refuses a stored ring that
+        /// has another name. Mimir uses ingester-partitions.
+        pub key: String = DEFAULT_KEY.to_owned(),
         /// Name of the ring whose instances own the partitions. Empty uses the first item of rings.
         pub instance_ring: String,
         /// Register this node as a partition owner. If false, the node only reads the ring.
@@ -50,6 +54,13 @@ impl PartitionRingConfig {
     /// Creates a partition ring configuration with the given name and default settings.
     pub fn named(name: impl Into<String>) -> Self {
         Self { name: name.into(), ..Self::default() }
+    }
+
+    /// Returns the name that the node compares with the stored ring's, or `None` if the key is not the default.
+    pub(crate) fn checked_name(&self, config: &Config) -> Option<RingName> {
+        let index = config.partition_rings.iter().position(|ring| ring.name == self.name)?;
+        let is_written = config.choices.contains(&format!("partition_rings[{index}].key"));
+        (self.key == DEFAULT_KEY).then(|| RingName::new(&self.name, is_written))
     }
 
     /// Returns the partitions owned by the node with this ID, or the reason why the settings are invalid.

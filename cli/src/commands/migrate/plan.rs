@@ -169,7 +169,7 @@ impl RingSettings {
 
     fn regenerates_tokens(&self) -> bool {
         let are_kept = !self.tokens_file_path.is_empty() || !self.unregister_on_shutdown;
-        self.join && !are_kept && self.token_generation_strategy != TokenStrategy::SpreadMinimizing
+        self.join && !are_kept && self.token_generation_strategy == TokenStrategy::Balanced
     }
 }
 

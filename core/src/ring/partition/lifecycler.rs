@@ -8,12 +8,16 @@ use super::desc::{
     OwnerState, PLACEHOLDER_TIMESTAMP, Partition, PartitionOwner, PartitionRingDesc, PartitionState, instance_of,
 };
 use super::future_timestamps::next_timestamp;
+use super::saved::SavedPartitions;
+use crate::ring::name::{RingName, StoredName};
 
 /// An instance's settings for a partition ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionConfig {
     /// The id of the instance, as in its instance ring.
     pub instance: String,
+    /// The ring's name, if other rings may have its key by accident. Default none.
+    pub name: Option<RingName>,
     /// The numbers of the partitions that the instance owns.
     pub partitions: Vec<i32>,
     /// Whether instances may own several partitions. If so, owner ids are `instance/partition`. All instances should
@@ -34,6 +38,7 @@ impl PartitionConfig {
     pub fn new(instance: impl Into<String>, partition: i32) -> Self {
         Self {
             instance: instance.into(),
+            name: None,
             partitions: vec![partition],
             several: false,
             min_partition_owners_count: 1,
@@ -59,6 +64,32 @@ impl PartitionConfig {
         ring
     }
 
+    /// Returns the ring without the instance's owner entries, or `None` if it has none. Use it to leave a ring with
+    /// another name, in which another service may have the same ids.
+    #[must_use]
+    pub fn withdraw(&self, current: Option<&PartitionRingDesc>) -> Option<PartitionRingDesc> {
+        let current = current?;
+        let digest = self.name.map(|name| name.digest);
+        let is_own = |owner: &PartitionOwner| owner.name_digest().is_none() || owner.name_digest() == digest;
+        let mut ring = current.clone();
+        for id in self.partitions.iter().map(|partition| self.owner_id(*partition)) {
+            if current.owners.get(&*id).is_some_and(|owner| !owner.is_deleted() && is_own(owner)) {
+                ring.owners.remove(&*id);
+            }
+        }
+        (ring != *current).then_some(ring)
+    }
+
+    /// Returns `true` if the instance must stay out of this ring, because it has another name.
+    #[must_use]
+    pub fn refuses(&self, current: Option<&PartitionRingDesc>) -> bool {
+        self.name.is_some_and(|name| !name.is_shared) && current.is_some_and(|ring| self.has_other_name(ring))
+    }
+
+    fn has_other_name(&self, ring: &PartitionRingDesc) -> bool {
+        self.name.is_some_and(|name| matches!(name.compare_with_partitions(ring), StoredName::Other(_)))
+    }
+
     /// Returns the instance's owner id for a partition.
     fn owner_id(&self, partition: i32) -> String {
         let instance = &self.instance;
@@ -82,6 +113,25 @@ impl PartitionLifecycler {
         Self { config, fresh }
     }
 
+    /// Returns the ring with the `saved` states and locks that it has lost, or `None` if it lacks none at `now` (Unix
+    /// seconds). Apply this before [`PartitionLifecycler::reconcile`].
+    #[must_use]
+    pub fn restore(
+        &self,
+        current: Option<&PartitionRingDesc>,
+        saved: &SavedPartitions,
+        now: i64,
+    ) -> Option<PartitionRingDesc> {
+        saved.restore(current.unwrap_or(&PartitionRingDesc::default()), &self.fresh, now)
+    }
+
+    /// Updates `saved` to the states in `ring`, unless they still have to be restored.
+    pub fn remember(&self, ring: &PartitionRingDesc, saved: &mut SavedPartitions, now: i64) {
+        if saved.restore(ring, &self.fresh, now).is_none() {
+            *saved = SavedPartitions::of(ring, &self.config.partitions);
+        }
+    }
+
     /// Returns the ring as it should be at `now` (Unix seconds), or `None` if no change is needed. Tombstones in
     /// `current` are kept.
     ///
@@ -92,8 +142,10 @@ impl PartitionLifecycler {
         let nothing = PartitionRingDesc::default();
         let current = current.unwrap_or(&nothing);
         let mut ring = current.clone();
+        // An instance that shares a ring with another name must never give it its own name.
+        let name = self.config.name.filter(|_| !self.config.has_other_name(current));
         for (number, fresh) in &self.fresh {
-            self.own(&mut ring, *number, now);
+            self.own(&mut ring, *number, name.map(|name| name.digest), now);
             match ring.partitions.get(number).filter(|known| !known.is_deleted()) {
                 None => {
                     let mut partition = fresh.clone();
@@ -130,16 +182,23 @@ impl PartitionLifecycler {
         (ring != *current).then_some(ring)
     }
 
-    fn own(&self, ring: &mut PartitionRingDesc, partition: i32, now: i64) {
+    fn own(&self, ring: &mut PartitionRingDesc, partition: i32, name_digest: Option<u64>, now: i64) {
         let id = self.config.owner_id(partition);
         let known = ring.owners.get(&*id);
-        // Keep the timestamp, which records how long the instance has owned the partition.
-        if known.is_some_and(|known| known.partition == partition && !known.is_deleted()) {
-            return;
-        }
-        let updated_timestamp = known.map_or(now, |known| next_timestamp(known.updated_timestamp, now));
+        let updated_timestamp = match known {
+            // The timestamp records how long the instance has owned the partition, so it changes as little as possible.
+            Some(known) if known.partition == partition && !known.is_deleted() => {
+                if known.name_digest() == name_digest {
+                    return;
+                }
+                known.updated_timestamp.saturating_add(1)
+            }
+            Some(known) => next_timestamp(known.updated_timestamp, now),
+            None => now,
+        };
         let unknown = known.map(|known| known.unknown.clone()).unwrap_or_default();
-        let owner = PartitionOwner { partition, state: OwnerState::Active, updated_timestamp, unknown };
+        let mut owner = PartitionOwner { partition, state: OwnerState::Active, updated_timestamp, unknown };
+        owner.set_name_digest(name_digest);
         ring.owners.insert(id.into(), owner);
     }
 

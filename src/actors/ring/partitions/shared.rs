@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use annulus_core::kv::{CasAction, CasOutcome, SharedStore, StoreError, Value};
+use annulus_core::ring::name::NameGuard;
 use annulus_core::ring::partition::{
     PartitionConfig, PartitionError, PartitionLifecycler, PartitionMonitor, PartitionRing, PartitionRingDesc,
     with_future_timestamps_reset,
@@ -12,6 +13,7 @@ use annulus_core::ring::partition::{
 use annulus_core::ring::{ClockOffset, Snapshot};
 use parking_lot::Mutex;
 
+use super::state_file::PartitionsFile;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::ring::published::Published;
 use crate::env::Env;
@@ -53,6 +55,10 @@ pub(crate) struct PartitionRingShared {
     pub(crate) own: Option<PartitionConfig>,
     /// Keeps the ring's entries for this node's partitions up to date. Set once their tokens have been computed.
     pub(crate) keeper: OnceLock<PartitionLifecycler>,
+    /// Follows the stored ring's name, if the ring has the default key.
+    pub(crate) name_guard: Option<Mutex<NameGuard>>,
+    /// The states of this node's partitions; `None` without partitions or without a data directory.
+    pub(crate) file: Option<PartitionsFile>,
     pub(crate) remove_owner: bool,
     /// The result of leaving the ring, once finished.
     pub(crate) finished: watch::Sender<Option<Result<(), String>>>,
@@ -63,13 +69,30 @@ pub(crate) struct PartitionRingShared {
 }
 
 impl PartitionRingShared {
+    /// If the node must not use the stored ring, returns the owner that gave it another name.
+    pub(super) fn refusal(&self) -> Option<Arc<str>> {
+        self.name_guard.as_ref()?.lock().refusal().cloned()
+    }
+
+    /// Returns the ring after this node has given up its partitions at `now` (Unix seconds).
+    pub(super) fn left(&self, ring: Option<&PartitionRingDesc>, now: i64) -> Option<PartitionRingDesc> {
+        let own = self.own.as_ref()?;
+        if self.refusal().is_some() || own.refuses(ring) { own.withdraw(ring) } else { Some(own.leave(ring, now)) }
+    }
+
     /// Returns the ring as this node's partitions need it at `now` (Unix seconds), or `None` if it needs no change. If
     /// other nodes confirm the time, also resets the timestamps that are in the future.
     pub(super) fn reconciled(&self, ring: Option<&PartitionRingDesc>, now: i64) -> Option<PartitionRingDesc> {
         let keeper = self.keeper.get()?;
+        let own = self.own.as_ref()?;
+        if self.refusal().is_some() || own.refuses(ring) {
+            return own.withdraw(ring);
+        }
+        let restored = self.file.as_ref().and_then(|file| keeper.restore(ring, &file.latest.lock(), now));
+        let ring = restored.as_ref().or(ring);
         let is_confirmed = self.clock.is_confirmed(self.env.now());
         let reset = ring.filter(|_| is_confirmed).and_then(|ring| with_future_timestamps_reset(ring, now));
-        keeper.reconcile(reset.as_ref().or(ring), now).or(reset)
+        keeper.reconcile(reset.as_ref().or(ring), now).or(reset).or(restored)
     }
 
     /// Edits the ring in this node's store. `edit` receives the ring, including removed entries, and the corrected

@@ -7,6 +7,7 @@ use actix::Recipient;
 use annulus_core::kv::{SharedStore, StoreKind, Watch};
 use annulus_core::ring::health::merge_detector::MergeDetector;
 use annulus_core::ring::health::verdict::{HealthMonitor, RingVerdict};
+use annulus_core::ring::name::{NameGuard, RingName};
 use annulus_core::ring::{ClockOffset, Desc, HealthClock, LookupStrategy, RingOptions, Sightings, Snapshot};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
@@ -58,6 +59,8 @@ pub(crate) struct RingShared {
     pub(super) monitor: Mutex<HealthMonitor>,
     pub(super) merge_detector: Mutex<MergeDetector>,
     pub(super) sightings: Mutex<Sightings>,
+    /// Follows the stored ring's name, if the ring has the default key.
+    pub(super) name_guard: Option<Mutex<NameGuard>>,
     /// The id of this node's instance; `None` if the node only reads this ring.
     pub(crate) own: Option<String>,
     /// The configured interval between heartbeats.
@@ -77,6 +80,8 @@ pub(crate) struct RingShared {
 
 /// A ring watcher's connections to the rest of the node. See the fields of the same names in [`RingShared`].
 pub(crate) struct RingLinks {
+    /// The name to compare with the stored ring's, if the ring has the default key.
+    pub(crate) checked_name: Option<RingName>,
     pub(crate) own: Option<String>,
     pub(crate) heartbeat_period: Duration,
     /// The setting `memberlist.removal_window`.
@@ -99,8 +104,17 @@ impl RingShared {
         events: EventHub,
         links: RingLinks,
     ) -> Arc<Self> {
-        let RingLinks { own, heartbeat_period, removal_window, owns_partitions, clock, heartbeat, members, watcher } =
-            links;
+        let RingLinks {
+            checked_name,
+            own,
+            heartbeat_period,
+            removal_window,
+            owns_partitions,
+            clock,
+            heartbeat,
+            members,
+            watcher,
+        } = links;
         let env = events.env().clone();
         let empty = Desc::default();
         let snapshot = Snapshot::build(&empty, options, env.now().unix);
@@ -123,6 +137,7 @@ impl RingShared {
             monitor: Mutex::new(monitor),
             merge_detector: Mutex::new(MergeDetector::new(removal_window)),
             sightings: Mutex::new(sightings),
+            name_guard: checked_name.map(|name| Mutex::new(NameGuard::new(name))),
             own,
             heartbeat_period,
             routed: RouteCounts::default(),
