@@ -199,6 +199,8 @@ impl Witness {
 fn migrates(config: &mut Config, from: StoreKind, runtime: &str) {
     two_stores(config, from, StoreKind::Memberlist);
     config.runtime_config.file = vec![runtime.to_owned()];
+    // Only the label may keep the other cluster out.
+    config.migration.require_parity = false;
     config.rings[0].unregister_on_shutdown = false;
 }
 
