@@ -12,7 +12,6 @@ impl Config {
     /// `testing::Cluster`.
     ///
     /// The application chooses the addresses of message ports, so code that opens one must also check its address.
-    #[allow(dead_code)]
     pub(crate) fn is_development(&self) -> bool {
         let memberlist = &self.memberlist;
         let binds_loopback = memberlist.bind_addresses().iter().map(IpAddr::to_canonical).all(|ip| ip.is_loopback());

@@ -84,7 +84,7 @@ pub(crate) const PARTLY_DURABLE: NoticeKind = NoticeKind {
     code: "partly_durable",
     explanation: "Only some members [keep the values on disk](durability.md). The others confirm nothing on disks, \
         and start empty after a stop of all nodes.",
-    remedy: "Set `memberlist.durable` on every node.",
+    remedy: "Give every node a `node.data_dir`, and leave `memberlist.durable` on.",
 };
 
 pub(crate) const PLACEMENT_UNCHECKED: NoticeKind = NoticeKind {
