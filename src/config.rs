@@ -14,6 +14,7 @@
 //! let config = Config::builder("ingester-1")
 //!     .address("10.0.0.5:9095")
 //!     .join_members(["dns+gossip.ns.svc:7946"])
+//!     .encryption_key("MDEyMzQ1Njc4OWFiY2RlZg==") // from `annulus keygen`
 //!     .ring("ingester")
 //!     .build()?;
 //! assert_eq!(config.memberlist.bind_port, 7946);
@@ -33,6 +34,7 @@
 // | `load.rs`, `validate.rs` | merging layers into a `Config`, and checking combinations |
 // | `choices.rs` | settings that count as a decision if they are written with their default |
 // | `development.rs` | the definition of development mode |
+// | `protection.rs` | the key or label that gossip needs beyond loopback |
 // | `load/erased.rs` | protective settings that an empty value has erased |
 // | `masking.rs` | hiding of secrets inside addresses and mistyped input |
 // | `validate/duplicates.rs` | checks for keys, files and ports that are used twice |
@@ -70,6 +72,7 @@ pub(crate) mod interfaces;
 mod load;
 mod masking;
 mod profile;
+mod protection;
 pub(crate) mod reference;
 mod report;
 pub(crate) mod runtime;

@@ -108,7 +108,8 @@
 //!   Your service moves the data.
 //! - **Failure detection takes time.** With default settings, lookups return a crashed instance for about six seconds
 //!   with gossip (longer in large clusters), and for a minute with Consul or etcd.
-//! - **Gossip is not encrypted or authenticated by default.** Configure encryption keys or TLS on untrusted networks.
+//! - **Every holder of the gossip key is fully trusted.** Beyond loopback, a node needs
+//!   [that key](config::ConfigBuilder::encryption_key) or an explicit alternative.
 //!
 //! `docs/reliability.md` in the repository lists the guarantees and limits in full.
 //!

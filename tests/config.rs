@@ -2,6 +2,7 @@
 
 mod certificates;
 mod convert;
+mod gossip_protection;
 mod loading;
 mod protections;
 mod yaml_files;

@@ -42,10 +42,11 @@ use crate::signals::{Signal, Signals};
 const EXAMPLES: &str = "\
 Examples:
   annulus agent --config annulus.yaml
-  annulus agent --set node.id=node-1 --set node.address=127.0.0.1:9095 --set rings.0.name=ingester
+  annulus agent --set node.id=node-1 --set memberlist.bind_addr=127.0.0.1
 
 Settings come from the --config files, then ANNULUS__SECTION__KEY environment variables, then --set. Later sources \
-override earlier ones, and any one of them is enough. To try a local cluster, run `annulus dev`.";
+override earlier ones, and any one of them is enough. Beyond loopback, gossip needs a key from `annulus keygen` in \
+ANNULUS__MEMBERLIST__ENCRYPTION_KEYS. To try a local cluster, run `annulus dev`.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES, mut_arg("config", optional_file))]

@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use super::{Config, ConfigError, PartitionRingConfig, Profile, RingConfig, StoreName};
+use super::{Config, ConfigError, PartitionRingConfig, Profile, RingConfig, Secret, StoreName};
 
 /// A builder for [`Config`], created by [`Config::builder`].
 #[derive(Clone, Debug)]
@@ -59,7 +59,16 @@ impl ConfigBuilder {
         self.with(|c| c.memberlist.join_members = members)
     }
 
-    /// Sets the label that keeps this cluster from merging with others.
+    /// Adds a gossip encryption key in base64, such as one from `annulus keygen`. The first key encrypts.
+    ///
+    /// A node that gossips beyond loopback needs a key, or a [label](Self::cluster_label) with either TLS or
+    /// `gossip_verify_incoming: false`.
+    pub fn encryption_key(self, key: impl Into<String>) -> Self {
+        let key = Secret::new(key);
+        self.with(|c| c.memberlist.encryption_keys.push(key))
+    }
+
+    /// Sets the label that keeps this cluster from merging with others. `""` is the decision to have no label.
     pub fn cluster_label(self, label: impl Into<String>) -> Self {
         let label = label.into();
         self.with(|c| {

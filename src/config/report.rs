@@ -29,6 +29,10 @@ impl ConfigReport {
         warnings.extend(validate::root::advice(config));
         let mut report = Self { problems: validate::problems(config), warnings, unchecked: Vec::new() };
         report.problems.extend(oversized);
+        // An erased key has a more specific problem.
+        let is_new = |found: &ConfigProblem| report.problems.iter().all(|problem| problem.key != found.key);
+        let unprotected = config.unprotected_gossip().filter(is_new);
+        report.problems.extend(unprotected);
         report.runtime_files(config);
         report
     }

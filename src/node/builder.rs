@@ -366,6 +366,9 @@ impl NodeBuilder {
                           leave the setting empty and mount http::Api in your own server";
             return Err(StartError::config("http.listen", reason));
         }
+        if let Some(problem) = self.config.unprotected_gossip() {
+            return Err(StartError::config(&problem.key, problem.reason));
+        }
         let extras = StartOptions {
             env: self.env,
             codecs: self.codecs,

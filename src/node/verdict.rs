@@ -175,10 +175,12 @@ fn notices(system: &System) -> Vec<Notice> {
     found.extend(system.gossip_store().iter().flat_map(|gossip| gossip.disk_notices()));
     found.extend(durability::notice(system));
     found.extend(system.sharding.tables().iter().filter_map(|table| table.hot_shard_notice()));
-    if system.gossip.as_ref().is_some_and(|gossip| gossip.transport.wire.options().label.is_empty()) {
+    let memberlist = &system.config.memberlist;
+    let requires_key = !memberlist.encryption_keys.is_empty() && memberlist.gossip_verify_incoming;
+    if !requires_key && system.gossip.as_ref().is_some_and(|gossip| gossip.transport.wire.options().label.is_empty()) {
         found.push(notices::NO_CLUSTER_LABEL.with(
-            "This gossip cluster has no label, so it can merge with another cluster that reuses one of its \
-             addresses. To add a label without downtime, run `annulus label plan --all --to LABEL`.",
+            "This gossip cluster has neither a key nor a label, so it can merge with another cluster that reuses a \
+             seed's address. To add a label without downtime, run `annulus label plan --all --to LABEL`.",
         ));
     }
     found

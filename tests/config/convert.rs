@@ -226,6 +226,21 @@ fn ring_settings_that_are_not_converted_are_named() {
 }
 
 #[test]
+fn a_converted_node_may_gossip_like_its_fleet_and_the_notes_name_each_weakness() {
+    let tls = "tls_enabled: true, tls_cert_path: /absent/c, tls_key_path: /absent/k, tls_ca_path: /absent/a";
+    for (memberlist, label, has_tls) in [("", "", false), ("cluster_label: prod", "prod", false), (tls, "", true)] {
+        let converted = convert(Program::Mimir, &format!("target: ingester\nmemberlist: {{{memberlist}}}"));
+        let config = load(&converted);
+        assert_eq!(annulus::Node::check(&config).problems, [], "{}", converted.yaml);
+        assert_eq!((&*config.memberlist.cluster_label, config.memberlist.gossip_verify_incoming), (label, has_tls));
+        assert_eq!(has_note(&converted, "cluster_label is empty"), label.is_empty());
+        assert_eq!(has_note(&converted, "gossip_verify_incoming is false"), !has_tls);
+    }
+    let consul = convert(Program::Mimir, "target: ingester\ningester: {ring: {kvstore: {store: consul}}}");
+    assert!(!consul.yaml.contains("gossip_verify_incoming"), "{}", consul.yaml);
+}
+
+#[test]
 fn variables_neither_hide_nor_cause_problems() {
     let variables = "memberlist: {join_members: [${SEED}], bind_port: ${PORT}}\n";
     let mistake = convert(Program::Mimir, &format!("{variables}ingester: {{ring: {{heartbeat_timeout: 1s}}}}"));
@@ -240,7 +255,7 @@ fn a_cortex_response_converts_without_the_identity_of_its_process() {
     let body = include_str!("../data/cortex/config.yaml");
     let converted = Converter::cortex().response("http://cortex/config", body).convert().unwrap();
     assert_eq!(converted.joined_rings, ["collectors/ring"]);
-    assert_eq!(converted.notes.len(), 1, "{:?}", converted.notes);
+    assert_eq!(converted.notes.len(), 2, "{:?}", converted.notes);
     let config = load(&converted);
     assert_eq!((&*config.node.id, &*config.node.address, &*config.memberlist.node_name), ("pod-0", ":9095", ""));
     assert_eq!((config.kv.store, &*config.kv.consul.host), (StoreKind::Multi, "127.23.4.100:8500"));

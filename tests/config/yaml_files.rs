@@ -37,6 +37,7 @@ fn yaml(text: &str) -> Config {
 
 fn with(assignments: &[&str]) -> Config {
     let loader = Config::loader().set("node.id=n-1").set("node.address=10.0.0.5:9095").set("rings.0.name=r");
+    let loader = loader.preset("memberlist.encryption_keys=MDEyMzQ1Njc4OWFiY2RlZg==");
     assignments.iter().fold(loader, |loader, set| loader.set(*set)).load().unwrap().config
 }
 

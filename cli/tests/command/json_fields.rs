@@ -319,7 +319,9 @@ async fn without_a_node(client: &mut Client, runtime: &RuntimeFile) {
     std::fs::write(&file, "0082a55365714e6f01a44e6f6465a161").unwrap();
     client.call("annulus decode {}", name, None).await;
     let yaml = format!("{name}.yaml");
-    std::fs::write(&yaml, "node: { id: a, address: '127.0.0.1:1' }\nrings: [{ name: r }]").unwrap();
+    let settings = "node: { id: a, address: '127.0.0.1:1' }\nrings: [{ name: r }]\n\
+                    memberlist: { cluster_label: a, gossip_verify_incoming: false }";
+    std::fs::write(&yaml, settings).unwrap();
     client.call("annulus config check --config {}", &yaml, None).await;
     client.call("annulus config print --config {}", &yaml, None).await;
     client

@@ -18,6 +18,10 @@ use tempfile::TempDir;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_annulus");
 const CONFIGURE: &str = "Configure both stores";
 
+/// The guide puts the gossip key in the environment.
+const KEYS_VARIABLE: &str = "ANNULUS__MEMBERLIST__ENCRYPTION_KEYS";
+const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
+
 fn guide() -> String {
     fs::read_to_string(root().join("docs/migration.md")).unwrap()
 }
@@ -53,7 +57,7 @@ fn the_configuration_is_valid_and_has_what_a_guided_migration_needs() {
     for store in ["consul", "etcd"] {
         let (_directory, path) = written(&configuration(store));
         let check = ["config", "check", "--output", "json", "--config", &path];
-        let output = clean_command(PROGRAM).args(check).output().unwrap();
+        let output = clean_command(PROGRAM).args(check).env(KEYS_VARIABLE, KEY).output().unwrap();
         let said: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!((&said["ok"], &said["warnings"]), (&json!(true), &json!([])), "{store}: {said}");
 
@@ -83,6 +87,7 @@ fn starts(store: &str, place: &str) {
     let listen = format!("http.listen=127.0.0.1:{port}");
     let here = ["memberlist.bind_addr=127.0.0.1", "memberlist.bind_port=0", "memberlist.join_members=127.0.0.1:1"];
     let mut agent = clean_command(PROGRAM);
+    agent.env(KEYS_VARIABLE, KEY);
     agent.args(["agent", "--log", "off", "--config", &format!("{host}/etc/annulus/annulus.yaml")]);
     agent.args(here.into_iter().chain([place, &listen]).flat_map(|set| ["--set", set]));
     let _agent = ChildGuard::from(agent.stdin(Stdio::null()).spawn().unwrap());

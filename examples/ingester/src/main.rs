@@ -66,7 +66,8 @@ impl Arguments {
     }
 
     fn node_config(&self) -> Result<Config> {
-        let mut loader = Config::loader().set(format!("node.id={}", self.id));
+        // Beyond loopback, the gossip key comes from ANNULUS__MEMBERLIST__ENCRYPTION_KEYS.
+        let mut loader = Config::loader().environment().set(format!("node.id={}", self.id));
         if let Some(file) = &self.config {
             loader = loader.file(file);
         }

@@ -63,8 +63,8 @@ pub(crate) const ENCRYPTION_UNFINISHED: NoticeKind = NoticeKind {
 
 pub(crate) const NO_CLUSTER_LABEL: NoticeKind = NoticeKind {
     code: "no_cluster_label",
-    explanation: "The gossip cluster has no label, so it can merge with another cluster that reuses one of its \
-        addresses.",
+    explanation: "The gossip cluster has neither a key nor a label, so it can merge with another cluster that reuses \
+        a seed's address.",
     remedy: "[Add a label](labels.md) with `annulus label plan --all --to LABEL`.",
 };
 

@@ -265,6 +265,25 @@ impl Translator {
             for &(key, value) in self.dialect.gossip {
                 self.set_default(key, "", value);
             }
+            self.gossip_without_keys();
+        }
+    }
+
+    /// Writes the decisions without which a node refuses to gossip beyond loopback, because dskit has no keys.
+    fn gossip_without_keys(&mut self) {
+        let label = "memberlist.cluster_label";
+        let mut written = Vec::new();
+        if self.draft.get(label).is_none() {
+            self.draft.put(label, string(""));
+            written.push("cluster_label is empty, so another cluster can merge with this one");
+        }
+        let has_tls = self.draft.values().any(|one| one == ("memberlist.tls_enabled", &Yaml::Boolean(true)));
+        if !has_tls {
+            self.draft.put("memberlist.gossip_verify_incoming", Yaml::Boolean(false));
+            written.push("gossip_verify_incoming is false, so any host that reaches the gossip port can join");
+        }
+        if !written.is_empty() {
+            self.note(format!("{} has no gossip keys. To match it, {}.", self.dialect.name, written.join(", and ")));
         }
     }
 

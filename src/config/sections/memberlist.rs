@@ -151,8 +151,8 @@ section! {
         /// Whether a node that has seeds but knows no other member is ready: always, after_retries (after
         /// max_join_retries attempts), or never (not even if it had joined earlier).
         pub ready_without_seeds: ReadyWithoutSeeds,
-        /// Label sent with every packet and stream to keep separate clusters from merging. At most 255 bytes. Empty
-        /// sends no label.
+        /// Label sent with every packet and stream to keep separate clusters from merging. At most 255 bytes. Without
+        /// encryption_keys it is required beyond loopback, but may be written as "" for no label.
         pub cluster_label: String,
         /// Accept traffic with any label or no label. Use it while introducing a label to a running cluster.
         pub cluster_label_verification_disabled: bool,
@@ -160,11 +160,11 @@ section! {
         #[serde(deserialize_with = "units::list")]
         pub accepted_labels: Vec<String>,
         /// Up to 8 gossip encryption keys in base64, each of 16, 24 or 32 bytes. The first key encrypts, and all keys
-        /// decrypt. Empty disables encryption.
+        /// decrypt. Beyond loopback, a node without keys needs a cluster_label.
         #[serde(deserialize_with = "units::list")]
         pub encryption_keys: Vec<Secret>,
-        /// Reject unencrypted gossip if encryption_keys is set. When adding encryption to a running cluster, enable
-        /// this last.
+        /// Reject unencrypted gossip. Without encryption_keys or TLS, a node gossips beyond loopback only if this is
+        /// false. When adding encryption to a running cluster, enable this last.
         pub gossip_verify_incoming: bool = true,
         /// Encrypt outgoing gossip if encryption_keys is set. When adding encryption to a running cluster, enable this
         /// once every node has the keys.
@@ -287,8 +287,8 @@ section! {
         /// store is down. With lower values, peers may treat the node as failed.
         #[serde(with = "units::duration")]
         pub leave_timeout: Duration = Duration::from_secs(20),
-        /// Networks that members may be in, such as 10.0.0.0/8 or fd00::/8. Other peers are rejected as members and
-        /// reported, but can still read and change rings and values. Empty allows all.
+        /// Networks to gossip with, such as 10.0.0.0/8 or fd00::/8. Traffic from and to other addresses is dropped, so
+        /// include the seeds, NATs and proxies. Empty allows all.
         #[serde(deserialize_with = "units::list")]
         pub cidrs_allowed: Vec<String>,
         /// Use TLS between nodes. Compatible with dskit, but every node also requests a client certificate. Needs

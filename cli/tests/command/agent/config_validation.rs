@@ -29,13 +29,16 @@ impl CheckOutput {
     }
 }
 
-/// Runs `annulus config check` on a file containing `text`, with these environment variables and extra arguments.
+/// Runs `annulus config check` on a file containing `text`, with these environment variables and extra arguments. An
+/// earlier file supplies a gossip key.
 fn check_with(text: &str, environment: &[(&str, &str)], arguments: &[&str]) -> CheckOutput {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("annulus.yaml");
     fs::write(&path, text.replace("$DIR", dir.path().to_str().unwrap())).unwrap();
+    let key = dir.path().join("key.yaml");
+    fs::write(&key, "memberlist: { encryption_keys: ['MDEyMzQ1Njc4OWFiY2RlZg=='] }").unwrap();
     let mut command = annulus_command();
-    command.args(["config", "check", "--output", "json", "--config"]).arg(&path).args(arguments);
+    command.args(["config", "check", "--output", "json", "--config"]).arg(key).arg("--config").arg(&path).args(arguments);
     let output =
         command.envs(environment.iter().copied()).current_dir(dir.path()).stdin(Stdio::null()).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
@@ -51,6 +54,22 @@ fn check(text: &str) -> CheckOutput {
 const DEADLINE: Duration = Duration::from_secs(60);
 
 const NODE: &str = "node: { id: n1, address: '10.0.0.5:9095' }\n";
+
+#[test]
+fn the_check_and_the_agent_give_the_same_error_for_unprotected_gossip() {
+    let dir = TempDir::new().unwrap();
+    let path = dir.path().join("annulus.yaml");
+    let run = |arguments: &[&str], memberlist: &str| {
+        fs::write(&path, format!("{NODE}http: {{ listen: '' }}\nmemberlist: {{ {memberlist} }}")).unwrap();
+        annulus_command().args(arguments).arg("--config").arg(&path).stdin(Stdio::null()).output().unwrap()
+    };
+    let [checked, started] = [&["config", "check"][..], &["agent"]].map(|command| run(command, "bind_port: 0"));
+    assert_eq!((checked.status.code(), started.status.code()), (Some(1), Some(1)));
+    let error = String::from_utf8(checked.stderr).unwrap();
+    assert!(error.starts_with("memberlist.encryption_keys: ") && error.lines().count() == 1, "{error}");
+    assert!(String::from_utf8_lossy(&started.stderr).contains(error.trim()), "{started:?}");
+    assert!(run(&["config", "check"], "cluster_label: '', gossip_verify_incoming: false").status.success());
+}
 
 #[test]
 fn an_unusable_file_fails_the_check_and_an_absent_one_is_listed() {

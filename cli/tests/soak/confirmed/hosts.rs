@@ -52,6 +52,7 @@ impl Hosts {
             "http": { "listen": format!("{}:0", ip(node)), "admin_token_file": self.directory.path().join("token") },
             "memberlist": {
                 "bind_addr": [ip(node)],
+                "encryption_keys": ["MDEyMzQ1Njc4OWFiY2RlZg=="],
                 "join_members": Vec::from_iter((0..NODES).map(|seed| format!("{}:7946", ip(seed)))),
                 "durable": true,
             },
