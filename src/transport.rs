@@ -22,6 +22,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(()) }).unwrap();
 //! ```
 
+mod allow_list;
 mod close;
 mod counters;
 mod error;
@@ -41,7 +42,7 @@ mod tcp_only;
 mod tests;
 mod udp;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,6 +55,7 @@ pub use annulus_core::rate::Rate;
 
 pub use futures_core::future::BoxFuture;
 
+pub(crate) use allow_list::AllowList;
 pub use counters::{CounterValues, Counters};
 pub use error::{BindError, BindErrorKind, Protocol};
 pub use framing::{Carries, Framing, FramingError, Unframed};
@@ -137,6 +139,12 @@ pub trait Transport: Send + Sync + 'static {
         let _ = members;
     }
 
+    /// Sets the function to call when traffic is dropped because of its source. Only the first call has an effect, and
+    /// only on a transport that is restricted to some networks.
+    fn report_outsiders(&self, report: ReportOutsider) {
+        drop(report);
+    }
+
     /// Returns the traffic counters.
     fn counters(&self) -> &Counters;
 
@@ -145,6 +153,9 @@ pub trait Transport: Send + Sync + 'static {
         None
     }
 }
+
+/// Receives the address of a peer outside the allowed networks.
+pub type ReportOutsider = Box<dyn Fn(IpAddr) + Send + Sync>;
 
 /// A bidirectional byte stream. Reads return EOF once the peer closes it.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -173,8 +184,7 @@ pub struct Limits {
     /// Rate limits for new inbound streams. Excess streams are closed and counted. Default [`Rates::STREAMS`].
     pub streams: Rates,
     /// Whether the rate limits and `max_streams_per_ip` apply to loopback addresses. Default false, because only this
-    /// host can send from them and many nodes may share one. `max_streams` always applies. If true, a transport that is
-    /// bound to a loopback address also connects from it, so that its peers recognize it as a member.
+    /// host can send from them and many nodes may share one. `max_streams` always applies.
     pub limit_loopback: bool,
     /// Requested receive buffer size of each UDP socket, in bytes. It is halved until the operating system accepts it.
     /// Default 2 MiB.

@@ -20,6 +20,8 @@ pub struct Counters {
     pub(super) streams_over_source: AtomicU64,
     pub(super) streams_over_rate: AtomicU64,
     pub(super) stream_errors: AtomicU64,
+    pub(super) packets_disallowed: AtomicU64,
+    pub(super) streams_disallowed: AtomicU64,
 }
 
 /// A snapshot of the totals since the transport was created.
@@ -52,6 +54,10 @@ pub struct CounterValues {
     pub streams_over_rate: u64,
     /// Connects and accepts that failed.
     pub stream_errors: u64,
+    /// Packets dropped because their source is outside the allowed networks.
+    pub packets_disallowed: u64,
+    /// Connections closed because their source is outside the allowed networks.
+    pub streams_disallowed: u64,
 }
 
 impl CounterValues {
@@ -81,6 +87,8 @@ impl Counters {
             streams_over_source: read(&self.streams_over_source),
             streams_over_rate: read(&self.streams_over_rate),
             stream_errors: read(&self.stream_errors),
+            packets_disallowed: read(&self.packets_disallowed),
+            streams_disallowed: read(&self.streams_disallowed),
         }
     }
 

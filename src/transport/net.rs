@@ -24,7 +24,6 @@ const MAX_PORT_ATTEMPTS: usize = 10;
 #[derive(Debug)]
 pub struct NetTransport {
     addrs: Vec<SocketAddr>,
-    loopback_source: Option<Ipv4Addr>,
     /// Set to `None` on close, which releases the sockets even if the transport itself is still referenced.
     sockets: RwLock<Option<Arc<Sockets>>>,
     closed: CloseSignal,
@@ -40,7 +39,7 @@ struct Sockets {
 impl NetTransport {
     /// Binds UDP and TCP on every address, with the same port. Port 0 picks one that is free for all of them.
     ///
-    /// Duplicate addresses are bound once. Packets are sent from the first address in the destination's address family.
+    /// Duplicate addresses are bound once. Traffic leaves from the first address in the destination's address family.
     ///
     /// # Errors
     /// Returns a [`BindError`] if an address cannot be bound, if `ips` is empty, or if called outside a tokio runtime.
@@ -70,7 +69,6 @@ impl NetTransport {
         };
         Ok(Self {
             addrs: distinct.iter().map(|ip| SocketAddr::new(*ip, bound.port)).collect(),
-            loopback_source: tcp::loopback_source(first, &limits),
             sockets: RwLock::new(Some(Arc::new(sockets))),
             closed: CloseSignal::new(),
             counters: Counters::default(),
@@ -124,7 +122,7 @@ impl Transport for NetTransport {
 
     fn connect(&self, to: SocketAddr, deadline: Instant) -> BoxFuture<'_, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
-            let stream = self.closed.unless_closed(tcp::connect(self.loopback_source, to, deadline)).await;
+            let stream = self.closed.unless_closed(tcp::connect(&self.addrs, to, deadline)).await;
             self.counters.connected(stream).map(|stream| Box::new(stream) as Box<dyn Stream>)
         })
     }

@@ -15,7 +15,7 @@ use super::io::connect_by;
 use super::limits::accepted::Accepted;
 use super::limits::budget::StreamBudget;
 use super::round_robin::{any, rotated};
-use super::{Limits, RETRY, Stream, canonical};
+use super::{RETRY, Stream, canonical};
 
 /// Maximum number of established connections that the operating system queues for `accept`.
 const BACKLOG: i32 = 1024;
@@ -45,29 +45,29 @@ pub(super) fn open(addr: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Returns the address from which a transport that is bound to `bound` must connect to loopback peers, if it matters.
-/// The operating system would choose 127.0.0.1, which those peers would limit as an unknown peer.
-pub(super) fn loopback_source(bound: IpAddr, limits: &Limits) -> Option<Ipv4Addr> {
-    let IpAddr::V4(ip) = bound else { return None };
-    (limits.limit_loopback && ip.is_loopback() && ip != Ipv4Addr::LOCALHOST).then_some(ip)
+/// Returns the address from which a transport that listens on `bound` connects to `to`, or `None` to let the operating
+/// system choose. Peers know the node by a bound address, and apply their allowed networks and rate limits to it.
+fn source(bound: &[SocketAddr], to: IpAddr) -> Option<IpAddr> {
+    let ips = bound.iter().map(SocketAddr::ip);
+    // A loopback address has no route to other hosts.
+    let mut usable = ips.filter(|ip| ip.is_ipv4() == to.is_ipv4() && (to.is_loopback() || !ip.is_loopback()));
+    usable.next().filter(|ip| !ip.is_unspecified() && *ip != Ipv4Addr::LOCALHOST)
 }
 
-async fn dial(loopback_source: Option<Ipv4Addr>, to: SocketAddr) -> io::Result<TcpStream> {
-    let Some(source) = loopback_source.filter(|_| to.is_ipv4() && to.ip().is_loopback()) else {
-        return TcpStream::connect(to).await;
-    };
-    let socket = TcpSocket::new_v4()?;
-    socket.bind((source, 0).into())?;
-    socket.connect(to).await
+async fn dial(bound: &[SocketAddr], to: SocketAddr) -> io::Result<TcpStream> {
+    let Some(source) = source(bound, to.ip()) else { return TcpStream::connect(to).await };
+    let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    match socket.bind(SocketAddr::new(source, 0)) {
+        // A bound socket needs a port of its own, whereas unbound ones share a port between destinations.
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => TcpStream::connect(to).await,
+        Err(error) => Err(error),
+        Ok(()) => socket.connect(to).await,
+    }
 }
 
-/// Connects to `to`, failing at the deadline.
-pub(super) async fn connect(
-    loopback_source: Option<Ipv4Addr>,
-    to: SocketAddr,
-    deadline: Instant,
-) -> io::Result<TcpStream> {
-    let stream = connect_by(deadline, dial(loopback_source, canonical(to))).await?;
+/// Connects to `to` from one of the `bound` addresses, failing at the deadline.
+pub(super) async fn connect(bound: &[SocketAddr], to: SocketAddr, deadline: Instant) -> io::Result<TcpStream> {
+    let stream = connect_by(deadline, dial(bound, canonical(to))).await?;
     // Reject a socket that is connected to itself. TCP allows this when the peer is a dead process on this host and the
     // operating system picks that peer's port as the local port.
     if stream.local_addr()? == stream.peer_addr()? {
@@ -144,4 +144,24 @@ pub(super) fn is_peer_error(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionRefused
     )
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn a_stream_leaves_from_the_first_bound_address_that_can_reach_the_peer() {
+        let of = |bound: &[&str], to: &str| {
+            let bound: Vec<SocketAddr> = bound.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), 7946)).collect();
+            source(&bound, to.parse().unwrap()).map(|ip| ip.to_string())
+        };
+        assert_eq!(of(&["127.0.0.2", "fd00::1", "10.0.0.1"], "10.0.0.2").unwrap(), "10.0.0.1");
+        assert_eq!(of(&["10.0.0.1", "fd00::1"], "fd00::2").unwrap(), "fd00::1");
+        assert_eq!(of(&["127.0.0.2"], "127.0.0.3").unwrap(), "127.0.0.2");
+        assert_eq!(of(&["127.0.0.2"], "10.0.0.2"), None);
+        assert_eq!(of(&["0.0.0.0"], "10.0.0.2"), None);
+    }
 }

@@ -47,7 +47,7 @@ use super::limits::budget::StreamBudget;
 use super::secure::{Dialed, Secure};
 use super::tcp::{self, TcpListeners};
 use super::{
-    BoxFuture, ByteBudget, InboundPacket, Limits, MemberAddresses, PacketQueue, Rates, Stream, Transport, canonical,
+    AllowList, BoxFuture, ByteBudget, InboundPacket, Limits, MemberAddresses, PacketQueue, Rates, Stream, Transport, canonical,
     closed_error,
 };
 use crate::task;
@@ -88,7 +88,6 @@ impl Default for TcpSettings {
 ///
 /// Its tasks belong to the tokio runtime in which it was bound.
 pub struct TcpTransport {
-    addrs: Vec<SocketAddr>,
     to_accept: tokio::sync::Mutex<mpsc::Receiver<(Box<dyn Stream>, SocketAddr)>>,
     shared: Arc<Shared>,
     runtime: Handle,
@@ -96,7 +95,9 @@ pub struct TcpTransport {
 
 /// State shared by the tasks of a transport.
 struct Shared {
-    loopback_source: Option<Ipv4Addr>,
+    addrs: Vec<SocketAddr>,
+    /// A packet names its own sender, so the allowed networks must be applied to its connection.
+    allowed: Option<Arc<AllowList>>,
     settings: TcpSettings,
     framing: Arc<dyn Framing>,
     /// `None` for plaintext connections.
@@ -135,7 +136,7 @@ impl Shared {
 
 impl std::fmt::Debug for TcpTransport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("TcpTransport").field("addrs", &self.addrs).finish_non_exhaustive()
+        f.debug_struct("TcpTransport").field("addrs", &self.shared.addrs).finish_non_exhaustive()
     }
 }
 
@@ -153,16 +154,17 @@ impl TcpTransport {
         settings: TcpSettings,
         framing: Arc<dyn Framing>,
     ) -> Result<Self, BindError> {
-        Self::bind_secured(ips, port, settings, framing, None)
+        Self::bind_secured(ips, port, settings, framing, None, None)
     }
 
-    /// Like [`bind`](Self::bind), with an optional security layer around each connection.
+    /// Like [`bind`](Self::bind), with an optional security layer and allow-list for each connection.
     pub(crate) fn bind_secured(
         ips: &[IpAddr],
         port: u16,
         settings: TcpSettings,
         framing: Arc<dyn Framing>,
         secure: Option<Arc<dyn Secure>>,
+        allowed: Option<Arc<AllowList>>,
     ) -> Result<Self, BindError> {
         let first = ips.first().copied().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
         if ips.is_empty() {
@@ -189,7 +191,8 @@ impl TcpTransport {
         let per_destination =
             if secure.is_some() { 2 * MAX_WRITES_PER_DESTINATION } else { MAX_WRITES_PER_DESTINATION };
         let shared = Arc::new(Shared {
-            loopback_source: tcp::loopback_source(first, &settings.limits),
+            addrs,
+            allowed,
             settings,
             framing,
             secure,
@@ -206,7 +209,7 @@ impl TcpTransport {
             tcp: Arc::default(),
         });
         task::spawn_on(&runtime, inbound::accept_loop(shared.clone()));
-        Ok(Self { addrs, to_accept: tokio::sync::Mutex::new(to_accept), shared, runtime })
+        Ok(Self { to_accept: tokio::sync::Mutex::new(to_accept), shared, runtime })
     }
 
     /// Sets the address at which peers reach this transport, if it differs from the bound address. Every packet carries
@@ -219,7 +222,7 @@ impl TcpTransport {
     /// Returns all bound addresses, in the order in which they were given.
     #[must_use]
     pub fn local_addrs(&self) -> &[SocketAddr] {
-        &self.addrs
+        &self.shared.addrs
     }
 
     fn queue(&self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
@@ -244,7 +247,7 @@ impl TcpTransport {
 impl Transport for TcpTransport {
     fn local_addr(&self) -> SocketAddr {
         // `bind` refuses an empty list.
-        self.addrs[0]
+        self.shared.addrs[0]
     }
 
     fn try_send_packet(&self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
@@ -268,7 +271,7 @@ impl Transport for TcpTransport {
         let Shared { closed, framing, counters, tcp, .. } = &*self.shared;
         Box::pin(async move {
             let open = async {
-                let stream = tcp::connect(self.shared.loopback_source, to, deadline).await?;
+                let stream = tcp::connect(&self.shared.addrs, to, deadline).await?;
                 let mut stream = Counted::new(self.shared.secured(to, stream, deadline).await?.stream, tcp.clone());
                 connect_by(deadline, stream.write_all(&[framing.stream_byte()])).await?;
                 Ok(stream)

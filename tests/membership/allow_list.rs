@@ -1,48 +1,78 @@
 //! Tests the network allow-list and the metrics for rejected traffic, over real sockets.
 
+use std::cell::Cell;
 use std::net::IpAddr;
+use std::rc::Rc;
 use std::time::Duration;
 
-use annulus::swim::MemberState;
+use annulus::config::TransportKind;
 use annulus::testing::Cluster;
 use annulus::{Config, Node};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use annulus_testkit::cluster::fleet::{Fleet, id, live_members, member_state, until};
+use annulus_testkit::cluster::fleet::{Fleet, RING, id, live_members, member_state, until};
 
 /// Returns a counter's value, or 0 if it is absent.
 fn metric(node: &Node, name: &str) -> f64 {
     annulus_testkit::metric_value(&node.metrics(), &format!("{name} "))
 }
 
+fn in_ring(node: &Node, ring: &str, id: &str) -> bool {
+    node.ring(ring).unwrap().snapshot().instance(id).is_some()
+}
+
 /// Relies on Linux routing all of 127.0.0.0/8 to the local host.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_outside_the_allowed_networks_does_not_become_a_member() {
-    let mut fleet = Fleet::start(2, |number, config| {
-        config.memberlist.cidrs_allowed = vec!["127.0.0.1/32".into(), "10.0.0.0/8".into()];
-        if number == 3 {
-            config.memberlist.cidrs_allowed.clear();
-            config.memberlist.bind_addr = vec!["127.0.0.2".parse::<IpAddr>().unwrap()];
-        }
-    })
-    .await;
-    let outsider = fleet.builder(3).start().await.unwrap();
-    // As in memberlist, the outsider gets a response and learns the members, but they do not add it.
-    until("the outsider knows the members", async || live_members(&outsider).len() == 3).await;
-    let refused = "annulus_packets_refused_total{reason=\"alive_in_disallowed_network\"}";
-    until("it was refused", async || fleet.nodes.iter().any(|node| metric(node, refused) > 0.0)).await;
-    fleet.add(4).await;
-    until("a member from an allowed network is let in", async || {
-        fleet.nodes.iter().all(|node| member_state(node, &id(4)) == Some(MemberState::Alive))
-    })
-    .await;
-    for node in &fleet.nodes {
-        assert_eq!(member_state(node, &id(3)), None, "{}", node.id());
+async fn a_node_outside_the_allowed_networks_neither_joins_nor_reads_on_either_transport() {
+    for transport in [TransportKind::Udp, TransportKind::Tcp] {
+        // Node 2 is the outsider. Its streams would be admitted if they left from the default source, 127.0.0.1.
+        let mut fleet = Fleet::start(1, move |number, config| {
+            config.memberlist.transport = transport;
+            config.memberlist.bind_addr = vec![IpAddr::from([127, 0, 0, number as u8])];
+            if number != 2 {
+                config.memberlist.cidrs_allowed = vec!["127.0.0.1/32".into(), "127.0.0.3/32".into()];
+            }
+        })
+        .await;
+        let first = fleet.nodes[0].clone();
+        let outsider = fleet.builder(2).start().await.unwrap();
+        let refused = "annulus_streams_refused_total{reason=\"disallowed_network\"}";
+        until("the outsider was refused twice", async || metric(&first, refused) >= 2.0).await;
+        fleet.add(3).await;
+        until("a node from an allowed address joins", async || in_ring(&first, RING, &id(3))).await;
+
+        assert!(first.problems().iter().any(|one| one.code == "foreign_network" && one.subject == "127.0.0.2"));
+        assert_eq!(member_state(&first, &id(2)), None);
+        assert!(!in_ring(&first, RING, &id(2)) && !in_ring(&outsider, RING, &id(1)));
+        assert_eq!(live_members(&outsider), [id(2)]);
+        outsider.stop().await;
+        fleet.stop().await;
     }
-    outsider.stop().await;
-    fleet.stop().await;
+}
+
+#[test]
+fn a_node_exchanges_nothing_with_a_seed_and_former_peer_outside_its_networks() {
+    for (network, is_apart) in [("10.0.0.1/32", true), ("10.0.0.0/24", false)] {
+        let is_restricted = Rc::new(Cell::new(false));
+        let restricts = is_restricted.clone();
+        let cluster = Cluster::builder(2).configure(move |_, config| {
+            if restricts.get() {
+                config.memberlist.cidrs_allowed = vec![network.to_owned()];
+            }
+        });
+        let mut cluster = cluster.start();
+        is_restricted.set(true);
+        cluster.kill(0);
+        cluster.restart(0);
+        cluster.advance(Duration::from_secs(60));
+        let node = cluster.node(0);
+        assert_eq!(in_ring(node, annulus::testing::RING, "node-1"), !is_apart);
+        assert_eq!(metric(node, "annulus_packets_refused_total{reason=\"disallowed_network\"}") > 0.0, is_apart);
+        assert_eq!(metric(node, "annulus_streams_opened_total") == 0.0, is_apart);
+        assert_eq!(metric(node, "annulus_packets_sent_total") == 0.0, is_apart);
+    }
 }
 
 #[test]
@@ -62,7 +92,7 @@ fn a_peer_outside_the_allowed_networks_is_reported_until_it_stops() {
         cluster.advance(Duration::from_secs(10));
         let problems = reported(&cluster);
         assert!(problems.iter().all(|problem| problem.subject == "10.0.0.3"), "{problems:?}");
-        assert!(problems.iter().any(|problem| problem.text.contains("node-2")), "{problems:?}");
+        assert!(!problems.is_empty());
     }
     cluster.kill(2);
     cluster.advance(Duration::from_secs(100));

@@ -90,7 +90,7 @@ impl RejectedPeers {
         }
     }
 
-    /// Records that a peer at `ip` takes part in gossip from outside `memberlist.cidrs_allowed`.
+    /// Records that a peer at `ip` tries to gossip from outside `memberlist.cidrs_allowed`.
     pub(crate) fn outside_networks(&self, ip: IpAddr, name: Option<NodeName>) {
         let ip = ip.to_canonical();
         let now = self.events.env().instant();
@@ -102,9 +102,9 @@ impl RejectedPeers {
         drop(outsiders);
         let peer = name.map_or_else(|| "a peer".to_owned(), |name| format!("the peer {:?}", name.as_str()));
         let text = format!(
-            "{peer} gossips from this address, which is outside memberlist.cidrs_allowed. It is rejected as a member, \
-             but can still join the rings, and read and write values. If it belongs to this cluster, add its network \
-             to the setting. Otherwise stop it, or keep it out with encryption keys, TLS or a firewall"
+            "{peer} gossips from this address, which is outside memberlist.cidrs_allowed. Its traffic is dropped. \
+             If it belongs to this cluster, or is a NAT or proxy in front of a member, add its network to the setting. \
+             Otherwise remove this cluster's addresses from its memberlist.join_members"
         );
         self.events.raise_for(PROBLEM_TTL, ProblemCode::ForeignNetwork, &ip.to_string(), Severity::Warning, text);
     }

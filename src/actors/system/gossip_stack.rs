@@ -40,7 +40,7 @@ use crate::config::{Config, RingConfig, StoreKind, TransportKind};
 use crate::env::Env;
 use crate::stores::read_only::ReadOnlyStore;
 use crate::task::watch;
-use crate::transport::{ByteBudget, Limits, NetTransport, PacketQueue, Rates, TcpSettings, TcpTransport, Transport};
+use crate::transport::{AllowList, ByteBudget, Limits, NetTransport, PacketQueue, Rates, TcpSettings, TcpTransport, Transport};
 
 /// Maximum bytes of peers' states and updates queued for the store: three states of the maximum size.
 const MAX_QUEUED_STATE_BYTES: usize = 3 * annulus_core::wire::stream::MAX_USER_STATE;
@@ -57,11 +57,29 @@ pub(crate) struct GossipStack {
     pub(crate) store: Arc<GossipShared>,
 }
 
-/// Binds the gossip sockets, unless the application supplies a transport in `custom`.
+/// Returns the gossip transport, restricted to the addresses that the node may gossip with.
 pub(super) fn bind(
     config: &Config,
     custom: Option<&Arc<dyn Transport>>,
     tls: Option<&GossipTlsSetup>,
+) -> Result<Arc<dyn Transport>, StartError> {
+    let stays_on_loopback = !config.may_gossip_beyond_loopback() && !config.has_simulated_network;
+    let allowed = AllowList::new(allowed_networks(config)?, stays_on_loopback);
+    let transport = bind_unrestricted(config, custom, tls, &allowed)?;
+    Ok(allowed.apply(transport))
+}
+
+fn allowed_networks(config: &Config) -> Result<Networks, StartError> {
+    Networks::parse(&config.memberlist.cidrs_allowed)
+        .map_err(|error| StartError::config("memberlist.cidrs_allowed", error.to_string()))
+}
+
+/// Binds the gossip sockets, unless the application supplies a transport in `custom`.
+fn bind_unrestricted(
+    config: &Config,
+    custom: Option<&Arc<dyn Transport>>,
+    tls: Option<&GossipTlsSetup>,
+    allowed: &Arc<AllowList>,
 ) -> Result<Arc<dyn Transport>, StartError> {
     if let Some(transport) = custom {
         return match tls {
@@ -104,7 +122,8 @@ pub(super) fn bind(
                 ..defaults
             };
             let secure = tls.map(|tls| tls.secure.clone());
-            let transport = TcpTransport::bind_secured(&ips, port, settings, Arc::new(GrafanaFraming), secure)?;
+            let framing = Arc::new(GrafanaFraming);
+            let transport = TcpTransport::bind_secured(&ips, port, settings, framing, secure, Some(allowed.clone()))?;
             transport.advertise(advertised(config, transport.local_addr())?);
             Ok(Arc::new(transport))
         }
@@ -196,6 +215,8 @@ pub(super) fn start_gossip(
     let wire = WireOptions::new(swim.packet.clone());
     let network = transport.clone();
     let rejected_peers = RejectedPeers::new(events.clone(), wire.clone());
+    let outsiders = rejected_peers.clone();
+    transport.report_outsiders(Box::new(move |ip| outsiders.outside_networks(ip, None)));
     let transport_shared = Arc::new(TransportShared {
         env: env.clone(),
         transport,
@@ -318,8 +339,7 @@ pub(super) fn swim_config(config: &Config) -> Result<SwimConfig, StartError> {
                 TransportKind::Tcp => 2 * grafana::MAX_PACKET,
             },
         },
-        allowed_networks: Networks::parse(&memberlist.cidrs_allowed)
-            .map_err(|error| StartError::config("memberlist.cidrs_allowed", error.to_string()))?,
+        allowed_networks: allowed_networks(config)?,
         ..memberlist.settings()
     })
 }

@@ -112,7 +112,7 @@ pub(super) static REJECTIONS: &[Rejection] = &[
     },
     Rejection {
         metric: "annulus_packets_refused_total",
-        reasons: &["alive_in_disallowed_network", "alive_from_disallowed_network"],
+        reasons: &["disallowed_network", "alive_in_disallowed_network"],
         cause: "A node's advertised address, or the source address of its packets, is outside \
             `memberlist.cidrs_allowed`.",
     },

@@ -64,9 +64,11 @@ async fn accept(shared: Arc<Shared>) {
                 let listeners = shared.listeners();
                 let Some(listeners) = &*listeners else { return Poll::Ready(None) };
                 let accepted = ready!(listeners.poll_accept(cx));
-                Poll::Ready(Some(
-                    accepted.map(|(stream, from)| (listeners.admit(stream, from, &shared.counters), from)),
-                ))
+                let admit = |stream: TcpStream, from: SocketAddr| match &shared.allowed {
+                    Some(allowed) if !allowed.admits_stream(from, &shared.counters) => None,
+                    _ => listeners.admit(stream, from, &shared.counters),
+                };
+                Poll::Ready(Some(accepted.map(|(stream, from)| (admit(stream, from), from))))
             });
             match accepted.await {
                 None => return Ok(()),

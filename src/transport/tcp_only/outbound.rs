@@ -103,7 +103,7 @@ async fn dial(shared: &Shared, to: SocketAddr) -> Result<Dialed, Delivery> {
     let mut again = true;
     loop {
         let deadline = Instant::now() + shared.settings.dial_timeout;
-        let Ok(stream) = tcp::connect(shared.loopback_source, to, deadline).await else {
+        let Ok(stream) = tcp::connect(&shared.addrs, to, deadline).await else {
             return Err(Delivery::NotConnected);
         };
         match shared.secured(to, stream, Instant::now() + PEER_TIMEOUT).await {

@@ -218,6 +218,7 @@ async fn handshake_disconnect_is_retried_once_without_dropping_queued_packets() 
             TcpSettings::default(),
             Arc::new(TestFraming),
             Some(secure.clone()),
+            None,
         );
         (bound.unwrap(), secure)
     };

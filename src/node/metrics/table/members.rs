@@ -114,7 +114,9 @@ pub(super) static METRICS: &[Metric] = &[
         &["reason"],
         |node| {
             let refused = node.members()?.refused.iter().map(|(reason, count)| (*reason, *count));
-            each(refused.chain([("over_rate", node.traffic()?.packets_over_rate)]))
+            let traffic = node.traffic()?;
+            let unread = [("over_rate", traffic.packets_over_rate), ("disallowed_network", traffic.packets_disallowed)];
+            each(refused.chain(unread))
         },
     ),
     counter(

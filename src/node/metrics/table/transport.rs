@@ -85,12 +85,13 @@ pub(super) static METRICS: &[Metric] = &[
     counter("annulus_streams_opened", "Streams opened", &[], |node| one(node.traffic()?.streams_out)),
     counter("annulus_streams_refused", "Incoming streams rejected, by reason", &["reason"], |node| {
         let traffic = node.traffic()?;
-        let over_limits = [
+        let unread = [
             ("too_many", traffic.streams_over_total),
             ("too_many_from_address", traffic.streams_over_source),
             ("too_often", traffic.streams_over_rate),
+            ("disallowed_network", traffic.streams_disallowed),
         ];
-        each(over_limits.into_iter().chain(node.gossip()?.transport.streams.refused()))
+        each(unread.into_iter().chain(node.gossip()?.transport.streams.refused()))
     }),
     gauge("annulus_streams_active", "Incoming streams being served", &[], |node| {
         one(node.gossip()?.transport.streams.active())
