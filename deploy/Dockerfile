@@ -4,6 +4,9 @@
 #   docker build -f deploy/Dockerfile -t annulus:0.2.0 .
 #   docker buildx build -f deploy/Dockerfile --sbom=true --provenance=true --build-arg REVISION="$(git rev-parse HEAD)" \
 #       -t registry.example.org/annulus:0.2.0 --push .
+#
+# Mount the configuration at /etc/annulus/annulus.yaml. Gossip needs a key, from `annulus keygen`, in the environment
+# variable ANNULUS__MEMBERLIST__ENCRYPTION_KEYS.
 FROM rust:1-alpine AS build
 # Alpine's C library is musl, with which programs are static.
 RUN apk add --no-cache musl-dev ca-certificates

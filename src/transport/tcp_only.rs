@@ -47,8 +47,8 @@ use super::limits::budget::StreamBudget;
 use super::secure::{Dialed, Secure};
 use super::tcp::{self, TcpListeners};
 use super::{
-    AllowList, BoxFuture, ByteBudget, InboundPacket, Limits, MemberAddresses, PacketQueue, Rates, Stream, Transport, canonical,
-    closed_error,
+    AllowList, BoxFuture, ByteBudget, InboundPacket, Limits, MemberAddresses, PacketQueue, Rates, Stream, Transport,
+    canonical, closed_error,
 };
 use crate::task;
 

@@ -40,7 +40,9 @@ use crate::config::{Config, RingConfig, StoreKind, TransportKind};
 use crate::env::Env;
 use crate::stores::read_only::ReadOnlyStore;
 use crate::task::watch;
-use crate::transport::{AllowList, ByteBudget, Limits, NetTransport, PacketQueue, Rates, TcpSettings, TcpTransport, Transport};
+use crate::transport::{
+    AllowList, ByteBudget, Limits, NetTransport, PacketQueue, Rates, TcpSettings, TcpTransport, Transport,
+};
 
 /// Maximum bytes of peers' states and updates queued for the store: three states of the maximum size.
 const MAX_QUEUED_STATE_BYTES: usize = 3 * annulus_core::wire::stream::MAX_USER_STATE;

@@ -38,7 +38,12 @@ fn check_with(text: &str, environment: &[(&str, &str)], arguments: &[&str]) -> C
     let key = dir.path().join("key.yaml");
     fs::write(&key, "memberlist: { encryption_keys: ['MDEyMzQ1Njc4OWFiY2RlZg=='] }").unwrap();
     let mut command = annulus_command();
-    command.args(["config", "check", "--output", "json", "--config"]).arg(key).arg("--config").arg(&path).args(arguments);
+    command
+        .args(["config", "check", "--output", "json", "--config"])
+        .arg(key)
+        .arg("--config")
+        .arg(&path)
+        .args(arguments);
     let output =
         command.envs(environment.iter().copied()).current_dir(dir.path()).stdin(Stdio::null()).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
