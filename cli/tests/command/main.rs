@@ -23,6 +23,7 @@ mod inspect_sources;
 mod json_fields;
 mod migration_guide;
 mod observer;
+mod override_gates;
 mod readme;
 mod resolve;
 mod reused_address;

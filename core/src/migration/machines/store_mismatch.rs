@@ -2,7 +2,7 @@
 //!
 //! No record shows which store other nodes read, but heartbeats show where they write. If a node does not mirror and
 //! finds fresh heartbeats in its secondary, the others are mirroring or have flipped. Most likely its runtime file
-//! lacks the `multi_kv_config` section. Nodes that read that store cannot see it.
+//! differs from the fleet's. Nodes that read that store cannot see it.
 //!
 //! A node that mirrors is visible to the others. But if their heartbeats are fresh only in its secondary, it is reading
 //! stale data.
