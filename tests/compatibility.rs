@@ -4,6 +4,7 @@
 //! backups in `cli/tests/command/backup.rs`. The library's interface is checked by compiling `tests/releases/programs`.
 
 mod backends;
+mod checklist;
 mod confirmations;
 mod data;
 mod disks;
