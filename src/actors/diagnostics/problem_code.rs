@@ -312,11 +312,10 @@ problem_codes! {
         alert: "AnnulusForeignLabel",
     }
     ForeignNetwork = "foreign_network" {
-        explanation: "A peer gossips from the address in the subject, which is outside `memberlist.cidrs_allowed`. It is \
-            rejected as a member, but [can still join the rings, and read and write \
-            values](security.md#limits-on-peers).",
-        remedy: "If the peer belongs to the cluster, add its network to the setting. Otherwise stop it, or keep it out \
-            with encryption keys, TLS or a firewall. Then remove its instances with `annulus ring forget`.",
+        explanation: "A peer gossips from the address in the subject, which is outside `memberlist.cidrs_allowed`. Its \
+            [traffic is dropped](security.md#limits-on-peers).",
+        remedy: "If the address is that of a member, or of a NAT or proxy in front of one, add its network to the \
+            setting. Otherwise remove your addresses from the peer's `join_members`.",
     }
     ForeignTransport = "foreign_transport" {
         explanation: "Gossip from the address in the subject is rejected, because that peer uses the transport `tcp` \
