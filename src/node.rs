@@ -31,6 +31,8 @@ pub(crate) mod backup;
 mod blocking;
 mod bound_store;
 mod builder;
+#[cfg(feature = "http")]
+mod conditions;
 mod departure;
 mod disclosure;
 pub(crate) mod durability;

@@ -2,6 +2,7 @@
 
 mod api;
 mod browser;
+mod conditions;
 mod example_servers;
 mod malformed_requests;
 mod origins;

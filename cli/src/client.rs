@@ -102,6 +102,8 @@ pub(crate) struct Client {
     url: String,
     endpoint: Endpoint,
     token: Option<String>,
+    /// A further header for every request.
+    header: Option<(&'static str, &'static str)>,
 }
 
 /// The body of a request.
@@ -221,7 +223,7 @@ impl NodeArgs {
                 Some(token.to_owned())
             }
         };
-        Ok(Client { url: annulus_core::escape::hide_password(&url).into_owned(), endpoint, token })
+        Ok(Client { url: annulus_core::escape::hide_password(&url).into_owned(), endpoint, token, header: None })
     }
 }
 
@@ -229,6 +231,11 @@ impl Client {
     /// Returns the node's base URL for display, without any password.
     pub(crate) fn url(&self) -> &str {
         &self.url
+    }
+
+    /// Returns a client that also sends this header.
+    pub(crate) fn with_header(self, name: &'static str, value: &'static str) -> Self {
+        Self { header: Some((name, value)), ..self }
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<ApiResponse<T>> {
@@ -324,6 +331,9 @@ impl Client {
             self.endpoint.request(method, path).header(USER_AGENT, concat!("annulus/", env!("CARGO_PKG_VERSION")));
         if let Some(Body { content_type, bytes }) = body {
             request = request.header(CONTENT_TYPE, content_type).body(bytes);
+        }
+        if let Some((name, value)) = self.header {
+            request = request.header(name, value);
         }
         if let Some(token) = &self.token {
             request = request.bearer_auth(token);

@@ -18,15 +18,15 @@ mod watch;
 
 use std::path::Path;
 
-use annulus::http::types::{StoreEntry, StoreKeys, Written};
+use annulus::http::types::{StoreEntry, StoreKeys, Summary, Written};
 use annulus::internal::MAX_BODY;
 use annulus_core::escape::shell_word;
-use annulus_core::kv::json;
+use annulus_core::kv::{StoreKind, json};
 use anyhow::{anyhow, ensure};
 use clap::Subcommand;
 use reqwest::Method;
 
-use crate::client::{ApiResponse, NodeArgs, encode, segment};
+use crate::client::{ApiResponse, Client, NodeArgs, encode, segment};
 use crate::input;
 use crate::output::log::print_stderr;
 use crate::output::{Format, escape, key_name, optional, pretty};
@@ -60,10 +60,13 @@ pub(crate) enum KvCommand {
         /// Store the value's bytes as they are, instead of reading them as JSON. The key must be under annulus/kv/.
         #[arg(long)]
         raw: bool,
-        /// Write only if the key has this version; 0 means that it must not exist. In gossip this is not a lock: it
-        /// checks only the queried node's copy, so writes through different nodes can all succeed.
+        /// Write only if the key has this version; 0 means that it must not exist. Without --local, this is refused in
+        /// gossip, and while the nodes of a migration use different stores.
         #[arg(long, value_name = "N")]
         if_version: Option<u64>,
+        /// Let --if-version check only the queried node's copy. Writes through different nodes can then all succeed.
+        #[arg(long, requires = "if_version")]
+        local: bool,
         /// Wait until other nodes confirm the write: `majority-of-N` (of a fleet of N nodes), `majority` (of the live
         /// members), `zones` (a node in most live zones), or a number of nodes, including the queried one. `majority`
         /// and `zones` also succeed on an isolated node. Exits with 1 on a timeout, but the write is not undone.
@@ -151,8 +154,12 @@ impl KvCommand {
                 let entry: ApiResponse<StoreEntry> = client.get(&path(&key)?).await?;
                 output.print(&entry, || pretty(&entry.value))
             }
-            Self::Put { key, value, raw, if_version, confirm, disks } => {
+            Self::Put { key, value, raw, if_version, local, confirm, disks } => {
                 warn_about_file(&value);
+                if if_version.is_some() && !local {
+                    refuse_gossip(&client).await?;
+                }
+                let client = if local { client.with_header("annulus-condition", "local") } else { client };
                 let version = if_version.map(|version| format!("version={version}"));
                 let confirm = confirm.map(|who| format!("confirm={}", encode(&who)));
                 let parameters = [version, confirm, disks.parameter(), raw.then(|| "raw=true".to_owned())];
@@ -179,6 +186,17 @@ impl KvCommand {
             Self::Watch(args) => args.run(&client, output).await,
         }
     }
+}
+
+/// Fails if the node's store is gossip. A node of 0.1.6 would accept a condition there.
+async fn refuse_gossip(client: &Client) -> anyhow::Result<()> {
+    let summary: ApiResponse<Summary> = client.get("/api/v1/summary").await?;
+    ensure!(
+        summary.store != StoreKind::Memberlist,
+        "--if-version is refused in gossip, where writes with the same condition can succeed on several nodes. To check \
+         only this node's copy, add --local"
+    );
+    Ok(())
 }
 
 /// Returns the path that lists the keys under `prefix`.

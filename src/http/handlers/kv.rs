@@ -1,6 +1,7 @@
 //! Handlers that read and write store values as JSON.
 
 mod application;
+pub(crate) mod condition;
 mod raw;
 
 use std::num::NonZeroUsize;
@@ -21,6 +22,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value as Json;
 
+use self::condition::Condition;
 use super::json_form::JsonForm;
 use crate::actors::gossip::catch_up::Keys;
 use crate::config::JSON_PREFIX;
@@ -154,7 +156,7 @@ pub(crate) async fn delete(call: Call) -> Result<Response, ApiError> {
 pub(crate) async fn put(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&["version", "confirm", "disks", "within_ms", "raw"])?;
     let key = call.name("key");
-    let condition = call.number::<u64>("version")?;
+    let condition = Condition::of_request(&call)?;
     let disks = disks(&call)?;
     let concern = concern(&call, "confirm")?;
     let within = within(&call)?;
@@ -226,11 +228,11 @@ pub(crate) async fn written(node: &Node, key: &str, outcome: &CasOutcome) -> Res
     Ok(Written { written: is_written, version, confirmed_by: Vec::new(), on_disks: Vec::new() })
 }
 
-/// Writes JSON to a key. If `condition` is given, the key must have that version.
-pub(crate) async fn write(node: &Node, key: &str, body: &str, condition: Option<u64>) -> Result<CasOutcome, ApiError> {
+/// Writes JSON to a key, if the condition holds.
+pub(crate) async fn write(node: &Node, key: &str, body: &str, condition: Condition) -> Result<CasOutcome, ApiError> {
     let codec = codec(node, key)?;
     let edit = Edit::parse(&*codec, key, body)?;
-    apply(node, key, codec, edit, condition).await
+    apply(node, key, codec, edit, Some(condition)).await
 }
 
 async fn apply(
@@ -238,27 +240,32 @@ async fn apply(
     key: &str,
     codec: Arc<dyn Codec>,
     edit: Edit,
-    condition: Option<u64>,
+    condition: Option<Condition>,
 ) -> Result<CasOutcome, ApiError> {
     let base = match condition {
         None => None,
-        Some(version) => Some(base(&*node.store(), &*codec, key, version).await?),
+        Some(condition) => {
+            condition.check_fleet(node).await?;
+            Some(base(&*node.store(), &*codec, key, condition.version).await?)
+        }
     };
     // If the callback rejects the write, it saves its full error here, because the store returns only the error's
     // message.
     let refused = Arc::new(Mutex::new(None));
     let callback = {
         let refused = refused.clone();
-        let env = node.env().clone();
+        let node = node.clone();
         move |current: Option<&Value>| {
+            // A flip since the first check moves the write to the new primary.
+            let allowed = condition.map_or(Ok(()), |condition| condition.check_primary(&node));
             // The callback cannot see the key's version. To detect a concurrent change, compare the current value with
             // `base`, the bytes that were read when the version was checked.
-            let written = match &base {
+            let written = allowed.and_then(|()| match &base {
                 Some(base) if current.map(|value| codec.encode(value)).transpose().ok().as_ref() != Some(base) => {
                     Err(ApiError::conflict("the key was changed concurrently; read it again and retry"))
                 }
-                _ => edit.apply(current, env.now()),
-            };
+                _ => edit.apply(current, node.env().now()),
+            });
             written.map_or_else(
                 |error| {
                     let reason = error.message.clone();

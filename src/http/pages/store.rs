@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use annulus_core::kv::types::lww_map::LWW_MAP_CODEC;
-use annulus_core::kv::{CasOutcome, Mergeable as _, json};
+use annulus_core::kv::{CasOutcome, Mergeable as _, StoreKind, json};
 use maud::{Markup, html};
 
 use super::display::{bytes, count, name, visible};
@@ -14,6 +14,7 @@ use crate::http::call::{Call, encode, encode_path};
 use crate::http::error::ApiError;
 use crate::http::handlers::json_form::JsonForm;
 use crate::http::handlers::kv;
+use crate::http::handlers::kv::condition::Condition;
 use crate::http::response::Response;
 
 /// Maximum keys on a page. To see the others, the user must choose a longer prefix.
@@ -162,17 +163,26 @@ fn visible_lines(text: &str) -> String {
 }
 
 fn edit(call: &Call, version: u64) -> Markup {
+    let is_local = call.node().written_store() == StoreKind::Memberlist;
     html! {
         section.card aria-labelledby="edit" {
             h2 id="edit" { "Change an entry" }
             form method="post" {
                 (csrf_field(call))
                 input type="hidden" name="version" value=(version);
+                @if is_local { input type="hidden" name="condition" value="local"; }
                 label { "Entry " input name="entry" required; } " "
                 label { "JSON " input name="value" placeholder="null removes it" size="40"; } " "
                 button { "Write" }
             }
-            p.quiet { "The write succeeds only if the key has not changed since this page was loaded." }
+            p.quiet {
+                @if is_local {
+                    "The write fails if this node has seen a change of the key since the page was loaded. If another \
+                     node writes the same entry at the same time, both writes succeed and the later one wins."
+                } @else {
+                    "The write succeeds only if the key has not changed since this page was loaded."
+                }
+            }
         }
     }
 }
@@ -187,7 +197,8 @@ pub(in crate::http) async fn write(call: Call) -> Result<Response, ApiError> {
     let version = form.field("version").and_then(|version| version.parse().ok());
     let version = version.ok_or_else(|| ApiError::bad_request("the form has no version"))?;
     let change = format!("{{{}:{text}}}", serde_json::Value::from(entry));
-    let written = kv::write(call.node(), call.name("key"), &change, Some(version)).await?;
+    let condition = Condition { version, is_local: form.field("condition") == Some("local") };
+    let written = kv::write(call.node(), call.name("key"), &change, condition).await?;
     let said = if matches!(written, CasOutcome::Written { .. }) {
         "The entry was written."
     } else {

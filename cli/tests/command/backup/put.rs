@@ -10,7 +10,7 @@ async fn a_raw_value_may_start_with_a_dash() {
         expect(app.command("kv put annulus/kv/a").args([value, "--raw"]), 0, &["written"]);
         assert_eq!(app.run("kv get --raw annulus/kv/a", 0, &[]), value);
     }
-    app.run("kv put annulus/kv/a --raw --if-version 0 -2", 1, &["not 0"]);
+    app.run("kv put annulus/kv/a --raw --if-version 0 --local -2", 1, &["not 0"]);
     expect(app.command("kv put --raw annulus/kv/a").args(["--", "-h"]), 0, &["written"]);
     assert_eq!(app.run("kv get --raw annulus/kv/a", 0, &[]), "-h");
 }
@@ -66,4 +66,17 @@ pub(super) fn keeps_raw_keys_readable(app: &Application) {
     app.import(&with_json, "--merge", 1, &["1 skipped"]);
     assert_eq!(app.run("kv get --raw annulus/kv/db", 0, &[]), "two");
     app.run("kv delete annulus/kv/db", 0, &[]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_condition_in_gossip_must_be_marked_as_local() {
+    for (store, code) in [(StoreKind::Memberlist, 1), (StoreKind::InMemory, 0)] {
+        let app = Application::start("a", |config| config.kv.store = store, with_types).await;
+        let parts: &[&str] = if code == 0 { &["written"] } else { &["gossip", "--local"] };
+        app.run(r#"kv put annulus/kv/a {"a":1} --if-version 0"#, code, parts);
+        app.run("kv get annulus/kv/a", code, &[]);
+        app.run(r#"kv put annulus/kv/b {"a":1} --if-version 0 --local"#, 0, &["written"]);
+        app.run(r#"kv put annulus/kv/b {"a":2} --if-version 0 --local"#, 1, &["not 0"]);
+        app.node.stop().await;
+    }
 }
