@@ -348,7 +348,7 @@ impl Import {
         }
         self.check_size(store, &self.value)?;
         match self.copies.get(store, key).await {
-            Ok(entry) if self.equals(entry.as_ref().map(|entry| &entry.value)) => Ok(Found::Equal),
+            Ok(Some(entry)) if self.equals(Some(&entry.value)) => Ok(Found::Equal),
             Ok(Some(entry)) => Ok(Found::Different { version: entry.version }),
             Ok(None) => Ok(Found::Missing),
             Err(StoreError::Decode { .. }) => Ok(Found::Undecodable),
@@ -366,6 +366,10 @@ impl Import {
     /// Creates the key. Returns `false` if another writer was first.
     async fn create(&self, store: &dyn Store) -> Result<bool, BackupFailure> {
         let value = self.value.clone();
+        if self.equals(None) {
+            store.create_empty(&self.key, value).await?;
+            return Ok(true);
+        }
         let if_missing = move |current: Option<&Value>| match current {
             None => CasAction::Join(value.clone()),
             Some(_) => CasAction::Keep,
