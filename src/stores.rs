@@ -15,6 +15,7 @@ pub mod memory;
 pub(crate) mod read_only;
 mod remote;
 pub(crate) mod rooted;
+pub(crate) mod shared_values;
 mod target;
 pub(crate) mod timed;
 pub(crate) mod write_locks;

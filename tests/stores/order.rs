@@ -116,7 +116,12 @@ impl Fleet {
     #[track_caller]
     fn assert_mirrored(&self) {
         let builder = Cluster::builder(1).backend("central", self.central.clone());
-        let reader = builder.configure(|_, config| config.kv.prefix = "reader/".into()).start();
+        let reader = builder
+            .configure(|_, config| {
+                config.kv.prefix = "reader/".into();
+                config.set_root("");
+            })
+            .start();
         let map = reader.run(reader.node(0).kv::<Map>("map/").get("key")).unwrap().unwrap_or_default();
         let mirrored: Vec<_> = map.iter().map(|(name, _)| name.to_owned()).collect();
         assert_eq!(mirrored, self.entries(self.node(0)).unwrap_or_default());

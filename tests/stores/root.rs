@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::Node;
-use annulus::config::{Config, ConfigError};
+use annulus::config::{Config, ConfigError, StoreName};
+use annulus::http::Method;
 use annulus::kv::{StoreError, StoreKind, Value};
 use annulus::sharding::{LeaseStore, Sharding};
 use annulus::stores::backend::{Backend as _, Consistency};
 use annulus::testing::{Cluster, MemoryBackend, RING};
+use annulus_testkit::api_request;
 use annulus_testkit::checks::store_suite::{self, Map};
-use annulus_testkit::cluster::fleet::Fleet;
+use annulus_testkit::cluster::fleet::{Fleet, MIRROR, RuntimeFile};
 use annulus_testkit::servers::consul::Consul;
 use annulus_testkit::servers::etcd::Etcd;
 
@@ -32,8 +34,7 @@ fn a_root_that_overlaps_other_keys_or_cannot_be_stored_is_refused() {
 #[test]
 fn the_check_warns_of_incomplete_separation_but_a_running_node_does_not() {
     for (settings, expected) in [
-        ("kv.store=consul kv.prefix=a/", &["kv.prefix"][..]),
-        ("kv.store=multi kv.prefix=a/", &["kv.prefix"]),
+        ("kv.store=consul kv.prefix=a/", &[][..]),
         ("kv.store=consul kv.prefix=a/ kv.root=a/", &[]),
         ("kv.store=consul", &[]),
         ("kv.prefix=a/", &[]),
@@ -43,6 +44,95 @@ fn the_check_warns_of_incomplete_separation_but_a_running_node_does_not() {
         let config = load(settings).unwrap();
         let added = Node::check(&config).warnings.into_iter().filter(|warning| !config.warnings().contains(warning));
         assert_eq!(added.map(|warning| warning.key).collect::<Vec<_>>(), expected, "{settings}");
+    }
+}
+
+const LIMITS: &str = "/api/v1/kv/annulus/kv/limits";
+
+fn cluster_in(store: &MemoryBackend, configure: impl Fn(&mut Config) + Send + Sync + 'static) -> Cluster {
+    let configure = move |_, config: &mut Config| {
+        config.rings[0].replication_factor = 1;
+        configure(config);
+    };
+    Cluster::builder(1).backend("central", store.clone()).configure(configure).start()
+}
+
+fn request(cluster: &Cluster, method: Method, target: &str, body: &str) -> (u16, String) {
+    cluster.run(api_request(cluster.node(0), method, target, body))
+}
+
+#[test]
+fn a_cluster_with_its_own_prefix_uses_values_only_once_it_has_chosen_a_root() {
+    let store = MemoryBackend::default();
+    let production = cluster_in(&store, |_| {});
+    assert_eq!(request(&production, Method::PUT, LIMITS, r#"{"rate": "high"}"#).0, 200);
+
+    let staging = cluster_in(&store, |config| config.kv.prefix = "staging/".to_owned());
+    staging.complete();
+    assert!(staging.node(0).problems().is_empty(), "{:?}", staging.node(0).problems());
+    for (method, target) in [
+        (Method::PUT, LIMITS),
+        (Method::DELETE, LIMITS),
+        (Method::GET, LIMITS),
+        (Method::GET, &format!("{LIMITS}?watch=true")),
+    ] {
+        let (status, text) = request(&staging, method, target, r#"{"rate": "low"}"#);
+        assert!(status == 403 && text.contains("kv.root"), "{target}: {status} {text}");
+    }
+    let refused = staging.run(staging.node(0).store().get("annulus/kv/limits")).unwrap_err();
+    assert!(matches!(refused, StoreError::Refused { .. }), "{refused}");
+
+    for (root, expected) in [("staging/", "high"), ("", "low")] {
+        let staging = cluster_in(&store, move |config| {
+            config.kv.prefix = "decided/".to_owned();
+            config.set_root(root);
+        });
+        assert_eq!(request(&staging, Method::PUT, LIMITS, r#"{"rate": "low"}"#).0, 200);
+        let stored = production.run(store.get("annulus/kv/limits", Consistency::Linearizable)).unwrap().unwrap();
+        assert!(String::from_utf8_lossy(&stored.value).contains(expected), "{root:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_program_with_values_outside_its_prefix_does_not_start_without_a_root() {
+    for (settings, values, is_refused) in [
+        ("kv.prefix=a/", "limits/", true),
+        ("kv.prefix=a/", "a/limits/", false),
+        ("kv.prefix=a/ kv.root=", "limits/", false),
+        ("kv.prefix=a/ kv.root=a/", "limits/", false),
+        ("kv.prefix=collectors/", "limits/", false),
+    ] {
+        let loader = Config::loader().custom_stores(["central"]).set("node.id=n1").set("kv.store=central");
+        let config = settings.split(' ').fold(loader, |loader, setting| loader.set(setting)).load().unwrap().config;
+        let builder = Node::builder(config).backend("central", MemoryBackend::default());
+        match builder.codec(values, Arc::new(Map::codec())).start().await {
+            Ok(node) => {
+                assert!(!is_refused, "{settings}");
+                node.stop().await;
+            }
+            Err(error) => assert!(is_refused && error.to_string().contains("kv.root"), "{settings}: {error}"),
+        }
+    }
+}
+
+#[test]
+fn a_migration_with_its_own_prefix_copies_no_values_that_may_be_foreign() {
+    for has_values in [false, true] {
+        let store = MemoryBackend::default();
+        if has_values {
+            assert_eq!(request(&cluster_in(&store, |_| {}), Method::PUT, LIMITS, r#"{"rate": 1}"#).0, 200);
+        }
+        let runtime = RuntimeFile::new(MIRROR);
+        let path = runtime.path();
+        let staging = cluster_in(&store, move |config| {
+            config.kv.set_multi("central".parse::<StoreName>().unwrap(), StoreKind::Memberlist);
+            config.kv.prefix = "staging/".to_owned();
+            config.runtime_config.file = vec![path.clone()];
+        });
+        staging.advance(Duration::from_secs(120));
+        let status = staging.node(0).migration().unwrap();
+        assert_eq!(status.backfill.verified, !has_values, "{status:?}");
+        assert_eq!(status.gates.iter().any(|gate| gate.reason.contains("kv.root")), has_values, "{status:?}");
     }
 }
 

@@ -276,7 +276,10 @@ fn configure_neighbour(config: &mut Config, setup: Setup) {
     config.kv.set_store(setup.new);
     match setup.neighbour {
         Some(Neighbour::OwnRoot) => config.kv.root = "neighbour/".into(),
-        _ => config.kv.prefix = "neighbour/".into(),
+        _ => {
+            config.kv.prefix = "neighbour/".into();
+            config.set_root("");
+        }
     }
     config.rings[0].num_tokens = 4;
 }

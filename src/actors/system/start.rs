@@ -52,6 +52,7 @@ use crate::config::validate::warnings::unfinished_encryption;
 use crate::config::{Config, JSON_PREFIX, StoreKind, StoreName};
 use crate::stores::read_only::ReadOnlyStore;
 use crate::stores::rooted::RootedStore;
+use crate::stores::shared_values::{REFUSAL, SharedValues};
 use crate::stores::timed::{BOTH_STORES, NodeStore, PRIMARY, Requests, SECONDARY};
 use crate::task::{self, watch};
 use crate::transport::Transport;
@@ -66,6 +67,11 @@ impl System {
         register_rings(&config, &codecs, &clock);
         register_partition_rings(&config, &codecs, &clock);
         codecs.register_guest(board_codec());
+        let shared_values = SharedValues::of(&config, &codecs);
+        if let Some(prefix) = shared_values.as_ref().and_then(SharedValues::registered) {
+            let reason = format!("is not set, but the application has values under {prefix:?}: {REFUSAL}");
+            return Err(StartError::config("kv.root", reason));
+        }
         if codecs.for_key(JSON_PREFIX).is_none() {
             codecs.register(JSON_PREFIX, Arc::new(LwwMap::<serde_json::Value>::codec()));
         }
@@ -108,6 +114,10 @@ impl System {
                 Some(backend) => open_custom_store(name, backend, &setup, codecs),
                 None => open_non_gossip_store(name, &setup, codecs, &memory, &requests, &mut monitors),
             })?;
+            let store = match &shared_values {
+                Some(shared) => shared.guard(store),
+                None => store,
+            };
             others.push((name, ReadOnlyStore::wrap_if(config.node.observer, store)));
         }
 

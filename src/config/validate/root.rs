@@ -1,8 +1,8 @@
-//! Validation of `kv.root`, and advice for settings that separate clusters less than they appear to.
+//! Validation of `kv.root`, and the rules for settings that separate clusters less than they appear to.
 
 use super::Problems;
 use crate::config::error::ConfigProblem;
-use crate::config::{Config, JSON_PREFIX, KvConfig, consul_key};
+use crate::config::{Config, JSON_PREFIX, KvConfig, StoreName, consul_key};
 
 const KEY: &str = "kv.root";
 
@@ -27,20 +27,26 @@ pub(super) fn problems(config: &Config, found: &mut Problems) {
 /// Returns a warning for `config check`. A running node does not report it as a problem, because the settings are
 /// correct for a cluster that has no neighbours.
 pub(crate) fn advice(config: &Config) -> Option<ConfigProblem> {
-    let kv = &config.kv;
-    let (key, reason) = if kv.root.is_empty() {
-        let has_own_prefix = kv.prefix != KvConfig::default().prefix && !config.node.observer;
-        let store = kv.names().into_iter().find(|store| has_own_prefix && store.is_remote())?;
-        let reason = format!(
-            "separates only rings. All clusters without kv.root in this {store} store share the values under \
-             `{JSON_PREFIX}` and under the application's prefixes, and can overwrite them. Give each new cluster its \
-             own kv.root. Do not add one to a running cluster, because its keys would not move"
-        );
-        ("kv.prefix", reason)
-    } else if config.runs_gossip() && config.memberlist.cluster_label.is_empty() {
-        (KEY, "does not separate clusters in gossip; also set memberlist.cluster_label".to_owned())
-    } else {
-        return None;
-    };
-    Some(ConfigProblem { key: key.to_owned(), reason })
+    let is_unseparated =
+        !config.kv.root.is_empty() && config.runs_gossip() && config.memberlist.cluster_label.is_empty();
+    let reason = "does not separate clusters in gossip; also set memberlist.cluster_label".to_owned();
+    is_unseparated.then(|| ConfigProblem { key: KEY.to_owned(), reason })
+}
+
+impl Config {
+    /// Sets `kv.root`. An empty root states that the cluster shares its values with the other clusters in its store,
+    /// as `root: ""` does in a file. A node with its own `kv.prefix` uses no values until it has either kind of root.
+    pub fn set_root(&mut self, root: impl Into<String>) {
+        self.kv.root = root.into();
+        self.choices.insert(KEY);
+    }
+
+    /// Returns `true` if the cluster has its own `kv.prefix` in a store that others can use, and the user has not
+    /// decided whether it shares the values outside that prefix.
+    pub(crate) fn is_sharing_undecided(&self) -> bool {
+        let kv = &self.kv;
+        let has_own_prefix = !kv.prefix.is_empty() && kv.prefix != KvConfig::default().prefix;
+        let has_decided = !kv.root.is_empty() || self.choices.contains(KEY);
+        has_own_prefix && !has_decided && kv.names().into_iter().any(StoreName::is_remote)
+    }
 }

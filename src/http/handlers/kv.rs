@@ -31,6 +31,7 @@ use crate::http::error::ApiError;
 use crate::http::response::{Response, json};
 use crate::http::types::{Deleted, StoreKeys, Written};
 use crate::node::{Concern, Node};
+use crate::stores::shared_values::{self, SharedValues};
 
 /// Maximum wait for peers to confirm a write, in milliseconds.
 const MAX_CONFIRM_WAIT_MS: u64 = 8000;
@@ -76,7 +77,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
         (true, true) => return Err(ApiError::bad_request("watch and application cannot be combined")),
         (true, false) => {
             call.node().check_watchable(Keys::Prefix(prefix))?;
-            return watch(&call, without_placeholder(store.watch_prefix(prefix), prefix));
+            return watch(&call, prefix, without_placeholder(store.watch_prefix(prefix), prefix));
         }
         (false, _) if call.flag("raw")? => return Err(ApiError::bad_request("raw needs a key, or watch=true")),
         (false, true) if call.flag("deleted")? => application::deleted_keys(call.node(), prefix),
@@ -94,7 +95,7 @@ pub(crate) async fn get(call: Call) -> Result<Response, ApiError> {
         codec(call.node(), key)?;
         call.node().check_watchable(Keys::One(key))?;
         let store = call.node().store();
-        return watch(&call, store.watch_key(key));
+        return watch(&call, key, store.watch_key(key));
     }
     if call.flag("raw")? {
         codec(call.node(), key)?;
@@ -115,9 +116,12 @@ async fn entry(node: &Node, key: &str) -> Result<Entry, ApiError> {
     node.store().get(key).await?.ok_or_else(|| ApiError::not_found(format!("there is no key {key:?}")))
 }
 
-/// Streams changes. Skips notifications that only report an unreachable store.
-fn watch(call: &Call, changes: Watch) -> Result<Response, ApiError> {
+/// Streams the changes of the key or prefix `name`. Skips notifications that only report an unreachable store.
+fn watch(call: &Call, name: &str, changes: Watch) -> Result<Response, ApiError> {
     let codecs = call.node().codecs();
+    if SharedValues::of(call.node().config(), &codecs).is_some_and(|shared| shared.contains(name)) {
+        return Err(ApiError::forbidden(format!("cannot watch {name:?}: {}", shared_values::REFUSAL)));
+    }
     let is_raw = call.flag("raw")?;
     let fresh = changes.filter(|change| std::future::ready(change.fresh));
     let shown = fresh.map(move |change| if is_raw { raw::show(&change) } else { show(&codecs, &change) });
