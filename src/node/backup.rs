@@ -39,16 +39,6 @@ impl Node {
         Ok(listing.await.unwrap_or(Err(closed))?.visibility != Visibility::Complete)
     }
 
-    /// Fails if the primary store cannot address `key`. A migration treats such a key as absent, although another
-    /// program may have stored it.
-    pub(crate) fn check_deletable(&self, key: &str) -> Result<(), StoreError> {
-        let primary = self.primary_side();
-        match primary.refuses_key(key) {
-            Some(reason) => Err(StoreError::refused(primary.name(), "delete", key, reason)),
-            None => Ok(()),
-        }
-    }
-
     fn primary_side(&self) -> SharedStore {
         match &self.system.mirror {
             Some(mirror) => mirror.side(mirror.view.load().primary),

@@ -150,9 +150,6 @@ pub(crate) async fn delete(call: Call) -> Result<Response, ApiError> {
     }
 
     call.node().store().delete(key).await?;
-    if call.flag("application")? {
-        call.node().check_deletable(key)?;
-    }
     let on_disks = await_disks(&call, None, disks, within).await?;
     Ok(json(&Deleted { deleted: true, on_disks }))
 }

@@ -93,6 +93,10 @@ async fn apply(
     recorder: Arc<Recorder>,
 ) -> Result<Effect, StoreError> {
     let store = host.store(side);
+    // Another program may have stored a key that this node cannot address.
+    if let (UserWrite::Delete, Some(reason)) = (&request, store.refuses_key(key)) {
+        return Err(StoreError::refused(store.name(), "delete", key, reason));
+    }
     match request {
         UserWrite::Cas(f) => Ok(recorder.effect(store.cas(key, recorder.clone().wrap(f)).await?)),
         UserWrite::Decide(decide) => {
@@ -102,8 +106,6 @@ async fn apply(
             recorder.note_removal(Some(&delta), None);
             Ok(recorder.effect(store.join(key, delta).await?))
         }
-        // This store cannot hold such a key, so there is nothing to delete. The other store may still have it.
-        UserWrite::Delete if store.refuses_key(key).is_some() => Ok(Effect::Deleted),
         UserWrite::Delete if host.config().rings.contains_key(key) => store.delete(key).await.map(|()| Effect::Deleted),
         UserWrite::Delete => delete(host, side, key, is_split, &recorder).await,
     }
