@@ -78,7 +78,7 @@ mod tests {
     async fn a_stream_lasts_while_keep_alives_arrive_and_fails_without_them() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let client = Client { endpoint: Endpoint::new("--node", &url, None).unwrap(), url, token: None };
+        let client = Client { endpoint: Endpoint::new("--node", &url, None).unwrap(), url, token: None, header: None };
         let accept = async {
             let mut socket = listener.accept().await.unwrap().0;
             socket.set_nodelay(true).unwrap();

@@ -1,5 +1,6 @@
 //! `annulus kv put` writes the value that it was given, or fails.
 
+use annulus::config::StoreKind;
 use super::application::{Application, expect, with_types};
 use super::single;
 
