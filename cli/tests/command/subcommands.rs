@@ -1007,7 +1007,7 @@ mod slow {
         let read = agent.json(&["kv", "get", key]);
         assert_eq!((&read["key"], &read["value"]["colour"]["value"]), (&json!(key), &json!("red")));
         assert!(agent.text(&["kv", "get", key]).contains("\"value\": \"red\""));
-        assert_ends(&agent.ask(&["kv", "put", key, "{}", "--if-version", "0"]), 1, &["has version"]);
+        assert_ends(&agent.ask(&["kv", "put", key, "{}", "--if-version", "0", "--local"]), 1, &["has version"]);
         assert_ends(&agent.ask(&["kv", "put", key, "{"]), 1, &["VALUE is not JSON"]);
         assert_eq!(agent.text(&["kv", "list", "annulus/"]), format!("{key}\n"));
 

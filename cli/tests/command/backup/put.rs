@@ -1,8 +1,8 @@
 //! `annulus kv put` writes the value that it was given, or fails.
 
-use annulus::config::StoreKind;
 use super::application::{Application, expect, with_types};
 use super::single;
+use annulus::config::StoreKind;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_raw_value_may_start_with_a_dash() {
