@@ -262,10 +262,10 @@ fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number:
         Stores::New => setup.new == StoreKind::Memberlist,
         Stores::Both => setup.old == StoreKind::Memberlist || setup.new == StoreKind::Memberlist,
     };
-    match deployment.persistence.get() {
-        Persistence::Memory => {}
-        Persistence::Durable => config.memberlist.durable = uses_gossip,
-        Persistence::NoWindow => config.memberlist.removal_window = Duration::ZERO,
+    let persistence = deployment.persistence.get();
+    config.memberlist.durable = uses_gossip && persistence == Persistence::Durable;
+    if persistence == Persistence::NoWindow {
+        config.memberlist.removal_window = Duration::ZERO;
     }
     if setup.data_dir || config.memberlist.durable {
         config.node.data_dir = path("data");
