@@ -119,7 +119,7 @@ fn selectors_services_and_ports_are_consistent_in_every_kustomization() {
     assert!(kit.len() > 15, "{:?}", kit.keys());
     let components = kustomizations("Component");
     let with_component: Vec<_> = components.iter().map(|one| render_text(&shown_in_head(one)).unwrap()).collect();
-    assert_eq!(components, ["embedded", "namespace-label", "pinned-zones", "protect-values", "sidecar"]);
+    assert_eq!(components, ["embedded", "namespace-label", "pinned-zones", "sidecar"]);
     for pod in with_component.iter().flat_map(|rendered| rendered.pods("10.0.0.5", &BTreeMap::from(SECRETS))) {
         // The header comment of the `embedded` component tells servers to read these files, so they must exist.
         let files = ["/etc/annulus/annulus.yaml", "/etc/annulus/store.yaml"];
