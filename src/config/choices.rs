@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Origin;
 
 /// The settings that are recorded. `[]` stands for any index of a list.
-const RECORDED: [&str; 6] = [
+const RECORDED: [&str; 7] = [
+    "http.protect_values",
     "kv.multi.keep_tombstones",
     "kv.root",
     "memberlist.cluster_label",
@@ -22,8 +23,15 @@ pub(super) fn is_recorded(key: &str) -> bool {
 }
 
 /// The recorded settings that a source or the builder has set, by their dotted keys, such as `rings[0].key`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Choices(BTreeSet<String>);
+
+/// Configurations are equal if their values are, wherever those come from.
+impl PartialEq for Choices {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
 
 impl Choices {
     /// Collects the recorded settings that do not come from a default.

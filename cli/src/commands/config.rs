@@ -5,7 +5,7 @@ mod convert;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use annulus::config::{Config as Settings, ConfigError, ConfigProblem, Loaded};
+use annulus::config::{Config as Settings, ConfigError, ConfigProblem, ConfigReport, Loaded};
 use annulus::http::Server;
 use annulus::internal::configuration_reference;
 use clap::{Args, Subcommand};
@@ -21,7 +21,7 @@ const DEFAULT_LISTEN: &str = "http.listen=127.0.0.1:8080";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Validate a configuration and print all errors and warnings.
+    /// Validate a configuration and print all errors, warnings and steps for an upgrade.
     #[command(after_help = "Example:\n  annulus config check --config annulus.yaml")]
     Check(ConfigSource),
     /// Print the effective configuration with the origin of each value. Secrets are hidden.
@@ -88,17 +88,21 @@ impl ConfigCommand {
 }
 
 fn check(source: &ConfigSource, output: Format) -> anyhow::Result<ExitCode> {
-    let (problems, warnings, unchecked) = match source.load().map(|loaded| Server::check(&loaded.config)) {
-        Ok(found) => (problems(&ConfigError::Invalid(found.problems)), found.warnings, found.unchecked),
-        Err(error) => (problems(&error), Vec::new(), Vec::new()),
+    let (problems, found) = match source.load().map(|loaded| Server::check(&loaded.config)) {
+        Ok(found) => (problems(&ConfigError::Invalid(found.problems.clone())), found),
+        Err(error) => (problems(&error), ConfigReport::default()),
     };
-    let report = Report { file: source.files(), ok: problems.is_empty(), problems, warnings, unchecked };
+    let ConfigReport { warnings, unchecked, upgrade_steps, .. } = found;
+    let report = Report { file: source.files(), ok: problems.is_empty(), problems, warnings, unchecked, upgrade_steps };
     // Warnings go to standard error, so that a script can look for `ok` on standard output.
     for warning in &report.warnings {
         eprintln!("warning: {}: {}", escape(&warning.key), escape(&warning.reason));
     }
     for skipped in &report.unchecked {
         eprintln!("not checked: {}: {}", escape(&skipped.key), escape(&skipped.reason));
+    }
+    for step in &report.upgrade_steps {
+        eprintln!("before an upgrade from 0.1.6: {}: {}", escape(&step.key), escape(&step.reason));
     }
     if report.ok {
         output.print(&report, || format!("{}: ok", escape(&report.file)))?;
@@ -125,6 +129,7 @@ struct Report {
     warnings: Vec<ConfigProblem>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unchecked: Vec<ConfigProblem>,
+    upgrade_steps: Vec<ConfigProblem>,
 }
 
 /// A configuration error, with the offending key if there is one.

@@ -67,9 +67,9 @@ pub(crate) enum KvCommand {
         /// Let --if-version check only the queried node's copy. Writes through different nodes can then all succeed.
         #[arg(long, requires = "if_version")]
         local: bool,
-        /// Wait until other nodes confirm the write: `majority-of-N` (of a fleet of N nodes), `majority` (of the live
-        /// members), `zones` (a node in most live zones), or a number of nodes, including the queried one. `majority`
-        /// and `zones` also succeed on an isolated node. Exits with 1 on a timeout, but the write is not undone.
+        /// Wait until other nodes confirm the write: `majority`, `majority-of-N` (of a fleet of N nodes), `zones` (a
+        /// node in most zones), or a number of nodes, including the queried one. Exits with 1 on a timeout, but the
+        /// write is not undone.
         #[arg(long, value_name = "WHO")]
         confirm: Option<String>,
         #[command(flatten)]
