@@ -283,12 +283,12 @@ section! {
         /// URL of this node's API, announced to other members. Empty uses the gossip address with the port of listen,
         /// if peers can reach that. none announces no URL.
         pub advertise: String,
-        /// File with the admin token, which requests need to make changes. Reloaded when it changes. If empty, changes
-        /// are allowed only from loopback, and only if listen is a loopback address.
+        /// File with the admin token, which requests need to read values or make changes. Reloaded when it changes. If
+        /// empty, only loopback clients of a loopback listener may do so.
         pub admin_token_file: String,
-        /// Also require the admin token to read values and the names of their keys. Probes, metrics, rings and the
-        /// fleet's status stay open. Needs admin_token_file.
-        pub protect_values: bool,
+        /// Show values and the names of their keys only to clients that may make changes. Probes, metrics, rings and
+        /// the fleet's status stay open. false shows them to every client.
+        pub protect_values: bool = true,
         /// Host header values to accept besides IP addresses and localhost. *.example.com matches all subdomains.
         /// /live, /ready and /metrics accept any host.
         #[serde(deserialize_with = "units::list")]
