@@ -32,10 +32,10 @@ fn another_instance_at_a_reused_address_gets_nothing() {
     assert_eq!([fleet.handled(1), fleet.handled(successor)], [[1], [3]]);
 }
 
-/// The twin has the same ring, id and address. It differs only in its tokens, or only in its time of registration.
+/// The twin has the same ring, id, address and tokens, and may have registered in the same second.
 #[test]
 fn an_instance_of_a_twin_fleet_gets_nothing() {
-    for has_same_tokens in [false, true] {
+    for is_same_second in [false, true] {
         let cluster = Cluster::builder(2).backend("prod", MemoryBackend::default());
         let cluster = cluster.backend("staging", MemoryBackend::default()).configure(move |number, config| {
             if number == 2 {
@@ -43,27 +43,39 @@ fn an_instance_of_a_twin_fleet_gets_nothing() {
                 config.node.id = "node-1".to_owned();
                 config.node.address = REUSED.to_owned();
             }
-            if has_same_tokens {
-                config.node.zone = "a".to_owned();
-                config.rings[0].token_generation_strategy = TokenStrategy::SpreadMinimizing;
-                config.rings[0].spread_minimizing_zones = vec!["a".to_owned()];
-            }
+            config.node.zone = "a".to_owned();
+            config.rings[0].token_generation_strategy = TokenStrategy::SpreadMinimizing;
+            config.rings[0].spread_minimizing_zones = vec!["a".to_owned()];
         });
         let (mut cluster, fleet) = Fleet::start(cluster);
         cluster.kill(1);
-        if has_same_tokens {
+        if !is_same_second {
             cluster.advance(2 * SECOND);
         }
         let twin = cluster.add();
         cluster.advance(2 * SECOND);
         let entry = |number| cluster.node(number).ring(RING).unwrap().snapshot().instance("node-1").cloned().unwrap();
-        assert_eq!(entry(0).tokens == entry(twin).tokens, has_same_tokens);
-        assert_eq!(entry(0).registered_timestamp == entry(twin).registered_timestamp, !has_same_tokens);
+        assert_eq!(entry(0).tokens, entry(twin).tokens);
+        assert_eq!(entry(0) == entry(twin), is_same_second);
 
         let error = cluster.run(fleet.ask(0, 1, Push(vec![1]))).unwrap_err();
         assert!(error.to_string().contains("belongs to another instance"), "{error}");
         assert_eq!(cluster.run(fleet.ask(twin, 1, Do::List)).unwrap(), "[]");
     }
+}
+
+#[test]
+fn a_restart_keeps_the_identity_in_the_entry_and_lookups_do_not_show_it() {
+    let (mut cluster, _fleet) = Fleet::start(Cluster::builder(2).backend("central", MemoryBackend::default()));
+    let ring = cluster.node(0).ring(RING).unwrap();
+    let stored = || ring.snapshot().desc().instances.get("node-1").unwrap().versions.clone();
+    let before = stored();
+    assert_eq!(before.len(), 1);
+    assert!(ring.snapshot().instance("node-1").unwrap().versions.is_empty());
+    cluster.kill(1);
+    cluster.restart(1);
+    cluster.advance(20 * SECOND);
+    assert_eq!(stored(), before);
 }
 
 #[test]

@@ -96,6 +96,13 @@ pub struct Instance {
 }
 
 impl Instance {
+    /// The id in `versions` under which an instance with actors publishes a random number. It distinguishes the instance
+    /// from one of another fleet with the same id, tokens and registration time, and lasts as long as the registration.
+    ///
+    /// A new field would not do: dskit drops unknown fields, and 0.1.6 would keep it after a rollback.
+    #[doc(hidden)]
+    pub const IDENTITY_FEATURE: u64 = u64::from_be_bytes(*b"\0annulus");
+
     /// Sorts and deduplicates the tokens, or clears them if the instance is LEFT.
     pub fn normalize(&mut self) {
         if self.is_normal() {
@@ -110,7 +117,7 @@ impl Instance {
     /// Iterates over the versions of the application's features, without those that Annulus reserves.
     pub(super) fn application_versions(&self) -> impl Iterator<Item = (u64, u64)> {
         let all = self.versions.iter().map(|(feature, version)| (*feature, *version));
-        all.filter(|(feature, _)| *feature != NAME_FEATURE)
+        all.filter(|(feature, _)| ![NAME_FEATURE, Self::IDENTITY_FEATURE].contains(feature))
     }
 
     /// Returns `true` if [`Instance::normalize`] would change nothing.

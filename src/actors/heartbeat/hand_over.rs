@@ -20,3 +20,17 @@ pub(crate) struct InstanceOptions {
     #[cfg(feature = "messages")]
     pub(crate) actors: BTreeMap<String, std::collections::BTreeSet<String>>,
 }
+
+impl InstanceOptions {
+    /// Returns the versions to publish in a ring. An instance with actors also gets a random identity.
+    #[cfg_attr(not(feature = "messages"), expect(unused_variables, reason = "no instance has actors"))]
+    pub(crate) fn versions_in(&self, ring: &str, env: &crate::env::Env) -> BTreeMap<u64, u64> {
+        #[cfg(feature = "messages")]
+        if self.actors.contains_key(ring) {
+            let mut versions = self.versions.clone();
+            versions.insert(annulus_core::ring::Instance::IDENTITY_FEATURE, rand::RngExt::random(&mut env.rng()));
+            return versions;
+        }
+        self.versions.clone()
+    }
+}

@@ -14,9 +14,15 @@ impl RingKey {
 
     /// Returns the number that a greeting to an instance carries.
     ///
-    /// Two fleets can have the same ring and ids, and get each other's addresses. Their entries still differ in tokens
-    /// or in the time of registration.
+    /// Two fleets can have the same ring, ids and tokens, start in the same second, and get each other's addresses.
+    /// Their entries still differ in their [identity](Instance::IDENTITY_FEATURE), unless 0.1.6 wrote them.
     pub(super) fn digest(&self, id: &str, entry: &Instance) -> u64 {
+        let identity = entry.versions.get(&Instance::IDENTITY_FEATURE).copied();
+        self.digest_without_identity(id, entry) ^ identity.unwrap_or(0)
+    }
+
+    /// Returns the number that a greeting of 0.1.6 carries, or one for an entry that 0.1.6 wrote.
+    pub(super) fn digest_without_identity(&self, id: &str, entry: &Instance) -> u64 {
         let mut hash = Sha256::new();
         for text in [self.0.as_str(), id] {
             hash.update((text.len() as u64).to_be_bytes());

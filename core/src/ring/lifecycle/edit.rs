@@ -281,6 +281,10 @@ impl Edit {
             entry.read_only_updated_timestamp = old.read_only_updated_timestamp;
         }
         entry.unknown.clone_from(&old.unknown);
+        // Keep the identity, so that peers reach the actors before they have seen this write.
+        if let Some(&identity) = old.versions.get(&Instance::IDENTITY_FEATURE) {
+            entry.versions.entry(Instance::IDENTITY_FEATURE).and_modify(|own| *own = identity);
+        }
         entry.tokens = old.tokens.clone();
         entry.state = match old.state {
             // The previous run stopped while joining. Start over with the same tokens.

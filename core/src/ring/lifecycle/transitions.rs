@@ -255,7 +255,7 @@ impl Lifecycle {
     }
 
     /// Copies the values that `edit` chose inside the compare-and-swap into the local entry: the tokens and, on
-    /// registration, the registration time, unknown fields and read-only flag. Does nothing for `Publish`.
+    /// registration, the registration time, identity, unknown fields and read-only flag. Does nothing for `Publish`.
     fn adopt(&mut self, edit: &Edit, stored: &Instance) {
         if matches!(edit.action, Action::Publish { .. }) {
             return;
@@ -264,6 +264,7 @@ impl Lifecycle {
         own.tokens = stored.tokens.clone();
         if edit.action == Action::Register {
             own.registered_timestamp = stored.registered_timestamp;
+            own.versions.extend(stored.versions.get_key_value(&Instance::IDENTITY_FEATURE));
             own.unknown.clone_from(&stored.unknown);
             // Keep the local read-only flag if it changed during registration.
             if own.read_only_updated_timestamp == edit.entry.read_only_updated_timestamp {
@@ -378,6 +379,7 @@ impl Lifecycle {
             } else if seen.timestamp == own.timestamp && seen.versions.is_empty() {
                 // A peer that predates feature versions drops them whenever it writes the ring, so repairs are futile.
                 self.life.own.versions.remove(&NAME_FEATURE);
+                self.life.own.versions.remove(&Instance::IDENTITY_FEATURE);
             }
         }
         let damaged = match desc.instances.get(&self.id) {
