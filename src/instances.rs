@@ -62,9 +62,9 @@
 //! # Guarantees
 //!
 //! **A message reaches the named instance of this ring or no actor, and is handled at most once.** A connection begins
-//! with a digest of the instance's tokens and registration time. Another process at the same address therefore refuses
-//! it, even if it belongs to a fleet with the same ring and ids. The store holds nothing but the ring, so asks work on
-//! every store and during a migration.
+//! with a digest of the instance's entry, which includes a random number. Another process at the same address therefore
+//! refuses it, even if it belongs to a fleet with the same ring and ids. The store holds nothing but the ring, so asks
+//! work on every store and during a migration.
 //!
 //! **The actor serves as long as its instance is in the ring.** The instance does not register before the actors that
 //! [`NodeBuilder::instance_actor`](crate::NodeBuilder::instance_actor) declares have started. In
@@ -131,8 +131,11 @@ impl InstanceActorsBuilder {
         self
     }
 
-    /// Opens the port without mutual TLS although gossip has keys or TLS. Any program that reaches the port and knows
-    /// the ring may then be able to send messages.
+    /// Exchanges messages also with peers that prove neither a gossip key nor a certificate, such as nodes of 0.1.6.
+    /// Any program that reaches the port and knows the ring may then be able to send messages. Connections between
+    /// nodes that have the key are still encrypted.
+    ///
+    /// All actors of a ring share one listener, so call this for all of them or for none.
     pub fn allow_unauthenticated(mut self) -> Self {
         self.0.settings.allow_unauthenticated = true;
         self

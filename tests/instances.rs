@@ -3,6 +3,7 @@
 mod asks;
 mod certificates;
 mod identity;
+mod keys;
 mod lifetime;
 mod replica;
 mod sockets;

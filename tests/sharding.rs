@@ -7,6 +7,7 @@ mod handoff;
 mod hot_spots;
 mod identity;
 mod journal;
+mod keys;
 mod kubernetes;
 mod labels;
 mod lease_moves;

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::hint::black_box;
 
 use actix::{Actor, Addr, Context, Handler, Message};
-use annulus::config::RingConfig;
+use annulus::config::{RingConfig, Secret};
 use annulus::sharding::{ShardMessage, Sharding, StopShard};
 use annulus::{Node, RingHandle};
 use annulus_testkit::measure::fleet::node_config;
@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) const TABLE: &str = "workers";
 pub(crate) const SHARDS: u32 = 16;
+
+/// The gossip key of the row that has one.
+pub(crate) const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
 
 pub(crate) struct Worker;
 
@@ -67,9 +70,10 @@ impl Handler<Compute> for Worker {
 }
 
 /// Starts the ring's only instance, or with a `seed`, a node that reads its ring.
-pub(crate) async fn node(seed: Option<&str>) -> Result<(Node, RingHandle)> {
+pub(crate) async fn node(seed: Option<&str>, key: Option<&str>) -> Result<(Node, RingHandle)> {
     let mut config = node_config(if seed.is_some() { "caller" } else { "owner" }, seed.map(str::to_owned));
     config.node.address = "127.0.0.1:80".to_owned();
+    config.memberlist.encryption_keys.extend(key.map(Secret::new));
     config.rings =
         vec![RingConfig::named("work").with(|ring| (ring.join, ring.replication_factor) = (seed.is_none(), 1))];
     let node = Node::builder(config).start().await?;
@@ -78,8 +82,8 @@ pub(crate) async fn node(seed: Option<&str>) -> Result<(Node, RingHandle)> {
 }
 
 /// Starts a node with all actors, on their own `threads` or on the calling thread.
-pub(crate) async fn owner(threads: Option<usize>) -> Result<(Node, Sharding<Addr<Worker>>)> {
-    let (node, ring) = node(None).await?;
+pub(crate) async fn owner(threads: Option<usize>, key: Option<&str>) -> Result<(Node, Sharding<Addr<Worker>>)> {
+    let (node, ring) = node(None, key).await?;
     let actors = Sharding::builder(&ring, TABLE, SHARDS).actors(|_| async { Ok::<_, Infallible>(Worker) });
     let mut actors = actors.handle::<Echo>().handle::<Compute>();
     if let Some(threads) = threads {

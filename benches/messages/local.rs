@@ -14,8 +14,8 @@ use crate::actor::{Compute, Echo, Worker, owner};
 
 pub(crate) async fn compare() -> Result<()> {
     let plain = Worker.start();
-    let (_node, sharded) = owner(None).await?;
-    let [(_first, one), (_second, two)] = [owner(Some(1)).await?, owner(Some(2)).await?];
+    let (_node, sharded) = owner(None, None).await?;
+    let [(_first, one), (_second, two)] = [owner(Some(1), None).await?, owner(Some(2), None).await?];
     let echo = || Echo("x".repeat(64));
     let keys = || (0..256).map(|key| key_hash(format!("key-{key}")));
     let mut rounds = Vec::new();

@@ -13,16 +13,16 @@ use serde_json::{Value, json};
 use crate::actor::{Echo, SHARDS, TABLE, node, owner};
 use crate::{ROUNDS, load};
 
-pub(crate) async fn serve() -> Result<()> {
-    let (node, _table) = owner(None).await?;
+pub(crate) async fn serve(key: Option<&str>) -> Result<()> {
+    let (node, _table) = owner(None, key).await?;
     println!("{}", json!(node.gossip_addr()));
     Commands::from_stdin().next_or_exit().await;
     Ok(())
 }
 
 #[tokio::main(flavor = "current_thread")]
-pub(crate) async fn call(seed: &str) -> Result<()> {
-    let (_node, ring) = node(Some(seed)).await?;
+pub(crate) async fn call(seed: &str, key: Option<&str>) -> Result<()> {
+    let (_node, ring) = node(Some(seed), key).await?;
     let router = Sharding::builder(&ring, TABLE, SHARDS).start_router().await?;
     println!("{}", load::measure(router, |router, text| async move { Ok(router.ask(7, Echo(text)).await?) }).await?);
     Ok(())
@@ -36,15 +36,21 @@ struct Side<'a> {
     name: &'a str,
 }
 
-pub(crate) fn compare() -> Result<()> {
+/// Without `has_peers`, measures only the rows of Annulus, and builds nothing.
+pub(crate) fn compare(has_peers: bool) -> Result<()> {
     let own = std::env::current_exe()?;
-    let peers = build_rust_peer("actors-bench")?;
-    let sides = [
+    let peers = has_peers.then(|| build_rust_peer("actors-bench")).transpose()?;
+    let mut sides = vec![
         Side { title: "Annulus", program: &own, name: "annulus" },
-        Side { title: "Bare framed TCP", program: &peers, name: "tcp" },
-        Side { title: "`ractor_cluster`", program: &peers, name: "ractor" },
-        Side { title: "kameo, which encrypts", program: &peers, name: "kameo" },
+        Side { title: "Annulus with a gossip key", program: &own, name: "annulus-key" },
     ];
+    if let Some(peers) = &peers {
+        sides.extend([
+            Side { title: "Bare framed TCP", program: peers, name: "tcp" },
+            Side { title: "`ractor_cluster`", program: peers, name: "ractor" },
+            Side { title: "kameo, which encrypts", program: peers, name: "kameo" },
+        ]);
+    }
     print_table(&sides)
 }
 

@@ -8,6 +8,7 @@
 //! Nothing here repeats a message, or knows where a receiver is. Every step uses [`Kind::Unavailable`] only for a
 //! message that it has not passed on and never will. All of this runs on the application's threads.
 
+pub(crate) mod access;
 pub(crate) mod actor;
 pub(crate) mod ask;
 pub(crate) mod connection;
@@ -15,6 +16,7 @@ pub(crate) mod error;
 pub(crate) mod handler;
 pub(crate) mod link;
 pub(crate) mod mailbox;
+mod noise;
 pub(crate) mod outbox;
 pub(crate) mod portable;
 pub(crate) mod scope;

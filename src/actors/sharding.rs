@@ -95,7 +95,7 @@ impl Sharder {
             Output::Hurry(shard) => table.hurry(shard),
             #[cfg(feature = "messages")]
             Output::Probe(endpoint) => {
-                task::spawn(messages::probe::run(self.registry.sockets.clone(), table.clone(), endpoint));
+                task::spawn(messages::probe::run(table.clone(), endpoint));
             }
             #[cfg(not(feature = "messages"))]
             Output::Favour(_) | Output::Probe(_) => {}

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use actix::{Handler, Message};
-use annulus::config::Secret;
 use annulus::instances::{InstanceActorError, InstanceActors};
 use annulus::migration::Stage;
 use annulus::node::GuideOrder;
@@ -164,26 +163,22 @@ fn the_actors_of_a_ring_share_a_port_beside_the_services_own_server() {
 }
 
 #[test]
-fn unsafe_and_invalid_settings_are_refused() {
-    let key = || vec![Secret::new("AAECAwQFBgcICQoLDA0ODw==")];
-    let cluster = Cluster::builder(0).configure(move |_, config| config.memberlist.encryption_keys = key());
-    let mut cluster = cluster.build_with(|_, builder| builder.instance_actor(RING, ACTOR)).start();
+fn invalid_settings_are_refused() {
+    let mut cluster = Cluster::builder(0).build_with(|_, builder| builder.instance_actor(RING, ACTOR)).start();
     let number = cluster.add();
     let node = cluster.node(number);
     let log = Log::default();
-    let open = || builder(node).allow_unauthenticated();
     let undeclared = InstanceActors::builder(&node.ring(RING).unwrap(), "other");
     for (expected, actor) in [
-        ("allow_unauthenticated", actor(builder(node), &log)),
-        ("port", actor(open().port(0), &log)),
-        ("handle", actor(open(), &log).handle::<Do>()),
+        ("port", actor(builder(node).port(0), &log)),
+        ("handle", actor(builder(node), &log).handle::<Do>()),
         ("name", actor(undeclared, &log)),
     ] {
         let error = cluster.run(actor.start()).unwrap_err();
         assert!(matches!(error, InstanceActorError::Invalid { setting, .. } if setting == expected), "{error}");
     }
-    cluster.run(actor(open(), &log).start()).unwrap();
-    let again = cluster.run(actor(open(), &log).start()).unwrap_err();
+    cluster.run(actor(builder(node), &log).start()).unwrap();
+    let again = cluster.run(actor(builder(node), &log).start()).unwrap_err();
     assert_eq!(again, InstanceActorError::AlreadyStarted(ACTOR.to_owned()));
 }
 

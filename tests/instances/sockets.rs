@@ -68,6 +68,20 @@ async fn exchange(stream: &mut TcpStream, frame: Frame<'_>) -> Option<MessageErr
     }
 }
 
+/// Returns the number by which 0.1.6 names an instance in its greeting.
+pub(super) fn released_digest(node: &Node, id: &str) -> u64 {
+    let entry = node.ring(RING).unwrap().snapshot().instance(id).cloned().unwrap();
+    let key = format!("{}{}", node.config().kv.prefix, node.config().rings[0].key);
+    let mut hashed = Vec::new();
+    for text in [key.as_str(), id] {
+        hashed.extend((text.len() as u64).to_be_bytes());
+        hashed.extend(text.bytes());
+    }
+    hashed.extend(entry.registered_timestamp.to_be_bytes());
+    hashed.extend(entry.tokens.iter().flat_map(|token| token.to_be_bytes()));
+    u64::from_be_bytes(Sha256::digest(&hashed)[..8].try_into().unwrap())
+}
+
 /// Later releases must accept these frames.
 #[test]
 fn the_greeting_has_a_digest_of_the_entry_and_a_request_has_the_hash_of_the_actors_name() {
@@ -80,17 +94,7 @@ fn the_greeting_has_a_digest_of_the_entry_and_a_request_has_the_hash_of_the_acto
         let ring = owner.ring(RING).unwrap();
         ring.wait_for_instances(1).await.unwrap();
 
-        let entry = ring.snapshot().instance("owner").cloned().unwrap();
-        let key = format!("{}{}", owner.config().kv.prefix, owner.config().rings[0].key);
-        let mut hashed = Vec::new();
-        for text in [key.as_str(), "owner"] {
-            hashed.extend((text.len() as u64).to_be_bytes());
-            hashed.extend(text.bytes());
-        }
-        hashed.extend(entry.registered_timestamp.to_be_bytes());
-        hashed.extend(entry.tokens.iter().flat_map(|token| token.to_be_bytes()));
-        let digest = u64::from_be_bytes(Sha256::digest(&hashed)[..8].try_into().unwrap());
-
+        let digest = released_digest(&owner, "owner");
         let mut stream = TcpStream::connect(address).await.unwrap();
         assert_eq!(exchange(&mut stream, Frame::Hello(!digest, b"")).await, Some(Unavailable));
         let mut stream = TcpStream::connect(address).await.unwrap();

@@ -9,7 +9,6 @@ use actix_http::HttpService;
 use actix_service::{Service as _, ServiceFactory as _, map_config};
 use actix_web::dev::AppConfig;
 use actix_web::{App, web};
-use annulus::config::Secret;
 use annulus::sharding::MessageErrorKind::{self, *};
 use annulus::sharding::{MessageError, OwnedShard, ShardMessage, ShardingBuilder};
 use annulus::testing::{Cluster, MemoryBackend};
@@ -156,12 +155,10 @@ fn tells_that_do_not_fit_into_a_move_are_reported() {
 }
 
 #[test]
-fn unsafe_and_invalid_settings_are_refused() {
-    let key = || vec![Secret::new("AAECAwQFBgcICQoLDA0ODw==")];
-    let cluster = Cluster::builder(1).configure(move |_, config| config.memberlist.encryption_keys = key()).start();
-    let open = || -> ShardingBuilder { builder(cluster.node(0)).allow_unauthenticated() };
+fn invalid_settings_are_refused() {
+    let cluster = Cluster::new(1);
+    let open = || -> ShardingBuilder { builder(cluster.node(0)) };
     for (setting, table) in [
-        ("allow_unauthenticated", actors(builder(cluster.node(0)))),
         ("max_queued", actors(open().max_queued(0, 1))),
         ("stuck_after", actors(open().stuck_after(SECOND))),
         ("threads", actors(open()).threads(0)),

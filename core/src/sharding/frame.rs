@@ -24,6 +24,9 @@ const REPLY: u8 = 3;
 const FAILURE: u8 = 4;
 const CLOSE: u8 = 5;
 
+/// The byte after a greeting's label that announces a handshake with a gossip key.
+const KEY_HANDSHAKE: u8 = 1;
+
 /// The reason why a message failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -41,7 +44,7 @@ pub enum MessageErrorKind {
     Full = 5,
     /// The owner accepts no messages. It has registered no handler, or lacks the actor.
     Unsupported = 6,
-    /// The connection was rejected because of a cluster label or a certificate.
+    /// The connection was rejected because of a cluster label, a gossip key or a certificate.
     Refused = 7,
     /// The sending node has ended.
     Closed = 8,
@@ -148,9 +151,12 @@ impl RequestId {
 pub enum Frame<'a> {
     /// The client's first frame, with its own cluster label. The number names the process that it wants: it is a
     /// participant's incarnation, or the digest of an instance's entry. The client sends requests only after the reply,
-    /// whose id is 0. Bytes after the label and in that reply are ignored, so that later releases can agree on
-    /// extensions there.
+    /// whose id is 0. Unknown bytes after the label and in that reply are ignored, so that later releases can agree
+    /// on extensions there.
     Hello(u64, &'a [u8]),
+    /// A [`Hello`](Self::Hello) that continues with the byte 1 and the first message of a handshake with a gossip key.
+    /// The reply has the second message, and all later frames are encrypted. 0.1.6 sends an empty reply.
+    KeyedHello(u64, &'a [u8], &'a [u8]),
     /// A request.
     Request(Request<'a>),
     /// A request's id and its result.
@@ -193,7 +199,10 @@ impl<'a> Frame<'a> {
         }
         let id = u64::from_be_bytes(take(&mut body)?);
         match kind {
-            HELLO => Some(Self::Hello(id, split_name(body)?.0)),
+            HELLO => Some(match split_name(body)? {
+                (label, [KEY_HANDSHAKE, handshake @ ..]) => Self::KeyedHello(id, label, handshake),
+                (label, _) => Self::Hello(id, label),
+            }),
             REPLY => Some(Self::Reply(id, body)),
             FAILURE => {
                 body.split_first().map(|(code, text)| Self::Failure(id, MessageErrorKind::from_code(*code), text))
@@ -218,6 +227,10 @@ impl<'a> Frame<'a> {
         match *self {
             Self::Hello(incarnation, label) => {
                 put(&[&[HELLO], &incarnation.to_be_bytes(), &(label.len() as u16).to_be_bytes(), label]);
+            }
+            Self::KeyedHello(incarnation, label, handshake) => {
+                let length = (label.len() as u16).to_be_bytes();
+                put(&[&[HELLO], &incarnation.to_be_bytes(), &length, label, &[KEY_HANDSHAKE], handshake]);
             }
             Self::Request(Request { id, verb, shard, timeout_ms, name, payload }) => put(&[
                 &[REQUEST],
@@ -286,11 +299,12 @@ mod tests {
             let timeout_ms = rng.random();
             let frame = [
                 Frame::Hello(id, name),
+                Frame::KeyedHello(id, name, payload),
                 Frame::Request(Request { id, verb, shard, timeout_ms, name, payload }),
                 Frame::Reply(id, payload),
                 Frame::Failure(id, MessageErrorKind::from_code(rng.random_range(0..13)), payload),
                 Frame::Close,
-            ][seed as usize % 5];
+            ][seed as usize % 6];
             let mut stream = Vec::new();
             frame.encode(&mut stream);
             let size = stream.len();

@@ -27,6 +27,9 @@ pub(super) const NONCE: usize = 12;
 /// Authentication tag length, in bytes.
 pub(super) const TAG: usize = 16;
 
+/// Separates the secret of the message ports from the key's id. It is part of their wire format.
+const MESSAGE_CONTEXT: &[u8] = b"annulus message port";
+
 /// Maximum number of keys in a [`Keyring`]. An undecryptable packet is tried with every key, so this limits the work
 /// that an attacker can cause. A rotation needs two keys.
 pub const MAX_KEYS: usize = 8;
@@ -54,7 +57,7 @@ pub enum KeyError {
 
 /// An AES-GCM key for gossip encryption. Cheap to clone.
 ///
-/// It stores the expanded key, which is overwritten when the last clone is dropped, and a digest for comparing keys.
+/// It stores a digest for comparing keys, and derived keys that are overwritten when the last clone is dropped.
 /// The original bytes are not kept. `Debug` shows only the key size.
 #[derive(Clone)]
 pub struct Key(Arc<Inner>);
@@ -62,6 +65,15 @@ pub struct Key(Arc<Inner>);
 struct Inner {
     cipher: Cipher,
     digest: [u8; 32],
+    message_secret: [u8; 32],
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.message_secret.fill(0);
+        // Keeps the compiler from optimizing away the zeroing.
+        std::hint::black_box(&self.message_secret);
+    }
 }
 
 // The variants differ in size. That is acceptable, because keys are few and each lives behind an `Arc`.
@@ -86,7 +98,8 @@ impl Key {
             32 => Cipher::Aes256(AesGcm::new_from_slice(bytes).map_err(wrong)?),
             len => return Err(KeyError::Length(len)),
         };
-        Ok(Self(Arc::new(Inner { cipher, digest: Sha256::digest(bytes).into() })))
+        let message_secret = Sha256::new().chain_update(MESSAGE_CONTEXT).chain_update(bytes).finalize().into();
+        Ok(Self(Arc::new(Inner { cipher, digest: Sha256::digest(bytes).into(), message_secret })))
     }
 
     /// Parses a key in standard base64 with padding, as printed by `serf keygen` and `consul keygen`.
@@ -128,6 +141,13 @@ impl Key {
             Cipher::Aes192(_) => 192,
             Cipher::Aes256(_) => 256,
         }
+    }
+
+    /// Returns the pre-shared key of the message ports, which is derived from this key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn message_secret(&self) -> &[u8; 32] {
+        &self.0.message_secret
     }
 
     /// Encrypts in place and returns the tag. Returns `None` if `text` exceeds AES-GCM's limit of 64 GiB.

@@ -23,8 +23,8 @@ use tokio_util::sync::CancellationToken;
 use super::identity::RingKey;
 use super::reachability::Reachability;
 use crate::actors::diagnostics::exit::Exit;
+use crate::actors::messages::access::Access;
 use crate::actors::messages::link::{Link, Outgoing, RECONNECT_DELAY, Response};
-use crate::actors::messages::sockets::Sockets;
 use crate::actors::messages::{Fault, Tasks};
 use crate::actors::ring::watcher::shared::RingShared;
 use crate::actors::slice::when_woken;
@@ -46,7 +46,7 @@ pub(super) struct Route {
 
 pub(super) struct Links {
     route: Route,
-    sockets: Arc<Sockets>,
+    access: Access,
     max_bytes: usize,
     tasks: Tasks,
     /// Read the ring only under this lock, so that no link to an outdated entry is added after the check for those.
@@ -83,13 +83,13 @@ impl Links {
     pub(super) fn start(
         actor: &str,
         route: Route,
-        sockets: Arc<Sockets>,
+        access: Access,
         max_bytes: usize,
         tasks: Tasks,
         closed: CancellationToken,
     ) -> Arc<Self> {
         let reachability = Reachability::new(route.ring.clone(), actor);
-        let links = Arc::new(Self { route, sockets, max_bytes, tasks, by_id: Mutex::default(), reachability, closed });
+        let links = Arc::new(Self { route, access, max_bytes, tasks, by_id: Mutex::default(), reachability, closed });
         links.tasks.spawn(links.clone().follow_ring());
         links
     }
@@ -197,10 +197,10 @@ impl Driver {
         let link = &self.entry.link;
         let id = &link.endpoint.peer.id;
         let began = Instant::now();
-        match link.connect(&self.links.sockets).await {
+        match link.connect(&self.links.access).await {
             Ok(connection) => {
                 self.links.reachability.record_success(id);
-                let end = link.carry(connection, &self.links.sockets).await;
+                let end = link.carry(connection, &self.links.access).await;
                 let has_timed_out = end.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut);
                 link.end(end);
                 has_timed_out

@@ -21,13 +21,20 @@ pub(crate) struct OwnActors {
     /// Notified when an actor has started.
     pub(super) started: watch::Sender<()>,
     /// Set once the port is open.
-    pub(super) port_number: OnceCell<u16>,
+    pub(super) open_port: OnceCell<OpenPort>,
     /// Cancelled when the node has left its rings, or has ended.
     pub(super) stopping: CancellationToken,
     /// The tasks of the actors.
     pub(super) hosts: TaskTracker,
     /// The task of the port, which ends after them.
     pub(super) port: TaskTracker,
+}
+
+/// The properties of the shared port, which the first actor to start has chosen.
+pub(super) struct OpenPort {
+    pub(super) number: u16,
+    pub(super) is_loopback: bool,
+    pub(super) requires_key: bool,
 }
 
 /// A declared actor.
@@ -51,7 +58,7 @@ impl OwnActors {
         let actors = Self {
             slots: names.into_iter().flatten().map(slot).collect(),
             started: watch::Sender::new(()),
-            port_number: OnceCell::new(),
+            open_port: OnceCell::new(),
             stopping: CancellationToken::new(),
             hosts: TaskTracker::new(),
             port: TaskTracker::new(),

@@ -9,10 +9,12 @@ use tokio_util::sync::CancellationToken;
 use super::host::Supervisor;
 use super::identity::{RingKey, actor_number};
 use super::links::{Links, Route};
+use super::own::OpenPort;
 use super::port::Port;
 use super::registration::Registration;
 use super::{Exchange, InstanceActorError, InstanceActors};
 use crate::actors::diagnostics::exit::Exit;
+use crate::actors::messages::access::Access;
 use crate::actors::messages::mailbox::Mailbox;
 use crate::actors::messages::server::Server;
 use crate::actors::messages::sockets::Sockets;
@@ -97,7 +99,6 @@ impl Setup {
     /// Opens the instance's port, unless another of its actors has.
     async fn open_port(&self, instance: &Registration, tasks: &Tasks) -> Result<(), InvalidSetting> {
         self.validate()?;
-        self.sockets.check_protection(&self.settings)?;
         let actors = &instance.actors;
         let number = actor_number(&self.name);
         if let Some(other) = actors.slots.iter().find(|slot| slot.number == number && slot.name != self.name) {
@@ -106,23 +107,30 @@ impl Setup {
         let port = self.port.or_else(|| port_of(&instance.addr));
         let port = port.ok_or_else(|| ("port", "is not set, and node.address has none".to_owned()))?;
 
-        let opened = actors.port_number.get_or_try_init(|| self.serve(instance, port, tasks)).await?;
-        if *opened != port {
-            let reason = "differs from that of another actor of this ring, with which it shares a listener";
-            return Err(("port", reason.to_owned()));
+        let opened = actors.open_port.get_or_try_init(|| self.serve(instance, port, tasks)).await?;
+        let differs = "differs from that of another actor of this ring, with which it shares a listener";
+        if opened.number != port {
+            return Err(("port", differs.to_owned()));
         }
-        Ok(())
+        let access = self.access();
+        if opened.requires_key != access.requires_key() {
+            return Err(("allow_unauthenticated", differs.to_owned()));
+        }
+        access.check_port(opened.is_loopback)
     }
 
-    async fn serve(&self, instance: &Registration, port: u16, tasks: &Tasks) -> Result<u16, InvalidSetting> {
+    async fn serve(&self, instance: &Registration, port: u16, tasks: &Tasks) -> Result<OpenPort, InvalidSetting> {
         let listener = self.sockets.listen(None, Some(port)).await.map_err(|failure| {
             let advice = "If another server uses that port, set port to one that is free on all instances. The host of \
                           node.address must be an address of this machine";
             ("port", format!("{failure}. {advice}"))
         })?;
+        let access = self.access();
+        access.check_port(listener.is_loopback)?;
+        let opened = OpenPort { number: port, is_loopback: listener.is_loopback, requires_key: access.requires_key() };
         let server = Server {
             service: Port { instance: instance.clone(), ring: self.ring.clone(), key: self.key() },
-            sockets: self.sockets.clone(),
+            access,
             tasks: tasks.clone(),
             max_bytes: self.settings.max_bytes,
         };
@@ -132,13 +140,14 @@ impl Setup {
             actors.hosts.wait().await;
         };
         tasks.spawn(instance.actors.port.track_future(server.run(listener, stopped)));
-        Ok(port)
+        Ok(opened)
     }
 
     fn into_handle(self, tasks: Tasks) -> InstanceActors {
         let closed = CancellationToken::new();
+        let access = self.access();
         let route = Route { key: self.key(), ring: self.ring.clone(), port: self.port, exit: self.exit };
-        let links = Links::start(&self.name, route, self.sockets, self.settings.max_bytes, tasks, closed.clone());
+        let links = Links::start(&self.name, route, access, self.settings.max_bytes, tasks, closed.clone());
         InstanceActors(Arc::new(Exchange {
             mailbox: Arc::new(Mailbox::new(actor_number(&self.name), &self.settings)),
             name: self.name,
@@ -147,6 +156,10 @@ impl Setup {
             links,
             _closes_links: closed.drop_guard(),
         }))
+    }
+
+    fn access(&self) -> Access {
+        Access::new(self.sockets.clone(), &self.settings)
     }
 
     fn key(&self) -> RingKey {

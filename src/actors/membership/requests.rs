@@ -3,7 +3,7 @@
 use actix::{Context, Handler};
 use annulus_core::swim::MAX_APPLICATION_META;
 use annulus_core::swim::{ExchangeId, Input, UnconfirmedLeave};
-use annulus_core::wire::{Keyring, StreamMessage};
+use annulus_core::wire::StreamMessage;
 
 use super::{INBOUND, Membership};
 use crate::actors::protocol::keys::{KeyChangeError, LabelCheck};
@@ -112,34 +112,10 @@ impl Handler<ChangeKeys> for Membership {
     type Result = Result<(), KeyChangeError>;
 
     fn handle(&mut self, change: ChangeKeys, ctx: &mut Context<Self>) -> Self::Result {
-        let mut keyring = self.shared.wire.options().keyring.clone();
-        let (what, key) = apply(&change, &mut keyring)?;
-        self.shared.wire.set_keyring(keyring.clone());
+        let keyring = self.shared.wire.change_keys(&change)?;
         self.input(Input::SetKeyring(keyring), ctx);
-        tracing::info!(key, "gossip key {what}");
         Ok(())
     }
-}
-
-/// Applies a change to the keyring. Returns a description for the log and the key's id.
-fn apply(change: &ChangeKeys, keyring: &mut Keyring) -> Result<(&'static str, String), KeyChangeError> {
-    if keyring.is_empty() {
-        return Err(KeyChangeError::NotEncrypted);
-    }
-    Ok(match change {
-        ChangeKeys::Install(key) => {
-            keyring.add(key.clone())?;
-            ("installed", key.id())
-        }
-        ChangeKeys::Use(id) => {
-            keyring.use_key(&keyring.find(id)?.clone())?;
-            ("set as the encryption key", id.clone())
-        }
-        ChangeKeys::Remove(id) => {
-            keyring.remove(&keyring.find(id)?.clone())?;
-            ("removed", id.clone())
-        }
-    })
 }
 
 impl Handler<CheckLabel> for Membership {

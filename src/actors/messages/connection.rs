@@ -6,12 +6,12 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use annulus_core::sharding::Endpoint;
 use annulus_core::sharding::frame::Frame;
+use annulus_core::wire::Key;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-use super::sockets::Sockets;
+use super::noise::Cipher;
 use crate::tls::RENEWAL_AGE;
 use crate::transport::Stream;
 
@@ -31,8 +31,21 @@ const READ_SIZE: usize = 16 << 10;
 /// The capacity that an empty buffer keeps.
 const KEPT_CAPACITY: usize = 128 << 10;
 
+/// The most output that is encrypted ahead of the socket.
+const ENCRYPTED_AHEAD: usize = 64 << 10;
+
+/// The records of an encrypted connection.
+struct Records {
+    cipher: Cipher,
+    /// The start of a record that has not arrived whole.
+    input: Vec<u8>,
+    output: Vec<u8>,
+    written: usize,
+}
+
 pub(crate) struct Connection {
     stream: Box<dyn Stream>,
+    records: Option<Records>,
     input: Vec<u8>,
     decoded: usize,
     output: Vec<u8>,
@@ -45,14 +58,29 @@ impl Connection {
     pub(crate) fn new(stream: Box<dyn Stream>) -> Self {
         let mut ticks = interval_at(Instant::now() + TICK, TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { stream, input: Vec::new(), decoded: 0, output: Vec::new(), written: 0, ticks, silent_ticks: 0 }
+        Self {
+            stream,
+            records: None,
+            input: Vec::new(),
+            decoded: 0,
+            output: Vec::new(),
+            written: 0,
+            ticks,
+            silent_ticks: 0,
+        }
     }
 
-    /// Connects to a peer's message port and sends the greeting. The next frame is the peer's response.
-    pub(crate) async fn open(sockets: &Sockets, endpoint: &Endpoint, deadline: Instant) -> io::Result<Self> {
-        let mut connection = Self::new(sockets.connect(endpoint, deadline).await?);
-        connection.send(Frame::Hello(endpoint.incarnation, sockets.label())).await?;
-        Ok(connection)
+    /// Encrypts all further frames. Input that followed the last decoded frame must be encrypted too.
+    pub(super) fn encrypt(&mut self, mut cipher: Cipher) -> io::Result<()> {
+        let mut input = self.input.split_off(self.decoded);
+        cipher.decrypt(&mut input, &mut self.input)?;
+        self.records = Some(Records { cipher, input, output: Vec::new(), written: 0 });
+        Ok(())
+    }
+
+    /// Returns the gossip key that the peer has proven.
+    pub(super) fn key(&self) -> Option<Key> {
+        self.records.as_ref().map(|records| records.cipher.key.clone())
     }
 
     /// Returns the next frame if all of it has been read.
@@ -69,11 +97,19 @@ impl Connection {
         if self.input.is_empty() {
             self.input.shrink_to(KEPT_CAPACITY);
         }
-        self.input.reserve(READ_SIZE);
-        if ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx))? == 0 {
+        let known = self.input.len();
+        let buffer = self.records.as_mut().map_or(&mut self.input, |records| &mut records.input);
+        buffer.reserve(READ_SIZE);
+        if ready!(pin!(self.stream.read_buf(buffer)).poll(cx))? == 0 {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed the connection")));
         }
-        self.silent_ticks = 0;
+        if let Some(records) = &mut self.records {
+            records.cipher.decrypt(&mut records.input, &mut self.input)?;
+        }
+        // Part of a record proves nothing, so it does not keep the connection open.
+        if self.input.len() > known {
+            self.silent_ticks = 0;
+        }
         Poll::Ready(Ok(()))
     }
 
@@ -98,12 +134,7 @@ impl Connection {
         mut refill: impl FnMut(&Context<'_>, &mut Vec<u8>),
     ) -> Poll<io::Result<()>> {
         loop {
-            while self.written < self.output.len() {
-                match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.output[self.written..]))? {
-                    0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                    count => self.written += count,
-                }
-            }
+            ready!(self.poll_write_output(cx))?;
             self.written = 0;
             self.output.clear();
             self.output.shrink_to(KEPT_CAPACITY);
@@ -111,6 +142,22 @@ impl Connection {
             if self.output.is_empty() {
                 return Pin::new(&mut self.stream).poll_flush(cx);
             }
+        }
+    }
+
+    fn poll_write_output(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(records) = &mut self.records else {
+            return poll_write_all(&mut self.stream, cx, &self.output, &mut self.written);
+        };
+        loop {
+            ready!(poll_write_all(&mut self.stream, cx, &records.output, &mut records.written))?;
+            records.written = 0;
+            records.output.clear();
+            let Some(batch) = self.output[self.written..].chunks(ENCRYPTED_AHEAD).next() else {
+                return Poll::Ready(Ok(()));
+            };
+            records.cipher.encrypt(batch, &mut records.output)?;
+            self.written += batch.len();
         }
     }
 
@@ -137,6 +184,22 @@ impl Connection {
     }
 }
 
-pub(crate) fn unexpected_frame() -> io::Error {
+/// Writes the bytes from `written` on, and advances it.
+fn poll_write_all(
+    stream: &mut Box<dyn Stream>,
+    cx: &mut Context<'_>,
+    bytes: &[u8],
+    written: &mut usize,
+) -> Poll<io::Result<()>> {
+    while *written < bytes.len() {
+        match ready!(Pin::new(&mut *stream).poll_write(cx, &bytes[*written..]))? {
+            0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+            count => *written += count,
+        }
+    }
+    Poll::Ready(Ok(()))
+}
+
+pub(super) fn unexpected_frame() -> io::Error {
     io::Error::other("received an unexpected frame")
 }

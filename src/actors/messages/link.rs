@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use self::renewal::{Carrier, Role};
+use super::access::Access;
 use super::connection::{Connection, HANDSHAKE_TIMEOUT, unexpected_frame};
-use super::sockets::Sockets;
 use super::{Fault, Kind};
 use crate::transport::secure::Refusal;
 
@@ -290,25 +290,21 @@ impl Link {
     }
 
     /// Connects, and waits until the peer has confirmed that it is the wanted one.
-    pub(crate) async fn connect(&self, sockets: &Sockets) -> Result<Connection, End> {
+    pub(crate) async fn connect(&self, access: &Access) -> Result<Connection, End> {
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-        let handshake = async {
-            let mut connection = Connection::open(sockets, &self.endpoint, deadline).await?;
-            let (_, response) = connection.receive(0, |frame| self.response(frame)).await??;
-            io::Result::Ok(response.map(|_| connection))
-        };
+        let handshake = access.connect(&self.endpoint, deadline);
         match timeout_at(deadline, handshake).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(Ok(connection)) => Ok(connection),
-            Ok(Err(rejection)) => Err(Ok(rejection)),
+            Ok(Err(rejection)) => Err(Ok(self.fault(rejection.kind, rejection.text))),
             Err(error) => Err(Err(error)),
         }
     }
 
-    /// Carries requests until the connection ends. A TLS connection is replaced periodically.
-    pub(crate) async fn carry(&self, connection: Connection, sockets: &Sockets) -> End {
+    /// Carries requests until the connection ends. A connection with TLS or a key is [replaced](renewal) when needed.
+    pub(crate) async fn carry(&self, connection: Connection, access: &Access) -> End {
         let mut carrier = Carrier::new(connection);
-        match sockets.uses_tls() {
-            true => self.carry_with_renewals(carrier, sockets).await,
+        match access.sockets.uses_tls() || carrier.connection.key().is_some() {
+            true => self.carry_with_renewals(carrier, access).await,
             false => poll_fn(|cx| self.poll(&mut carrier, cx)).await,
         }
     }

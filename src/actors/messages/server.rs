@@ -13,10 +13,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::access::Access;
 use super::connection::{Connection, HANDSHAKE_TIMEOUT, MAX_TLS_AGE, unexpected_frame};
-use super::outbox::{Outbox, response};
-use super::sockets::{Listener, Sockets};
-use super::{Fault, Kind, Tasks};
+use super::outbox::Outbox;
+use super::sockets::Listener;
+use super::{Fault, Tasks};
 use crate::actors::slice::when_woken;
 use crate::transport::Stream;
 
@@ -39,7 +40,7 @@ pub(crate) trait Service: Send + Sync + 'static {
 
 pub(crate) struct Server<S> {
     pub(crate) service: S,
-    pub(crate) sockets: Arc<Sockets>,
+    pub(crate) access: Access,
     pub(crate) tasks: Tasks,
     /// The limit on the unsent responses of each connection.
     pub(crate) max_bytes: usize,
@@ -86,12 +87,8 @@ struct Session<S> {
 impl<S: Service> Session<S> {
     async fn run(self, stream: Box<dyn Stream>, from: SocketAddr) -> io::Result<()> {
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-        let handshake = async {
-            let mut connection = Connection::new(self.server.sockets.accept(stream, from, deadline).await?);
-            let verdict = connection.receive(0, |frame| self.check(frame)).await?;
-            connection.send(response(0, verdict.as_ref().map(|()| b"".as_slice()))).await?;
-            verdict.map(|()| connection).map_err(|fault| io::Error::other(fault.text.into_owned()))
-        };
+        let handshake =
+            self.server.access.accept(stream, from, deadline, |wanted| self.server.service.identify(wanted));
         let mut connection = timeout_at(deadline, handshake).await??;
         tokio::select! {
             biased;
@@ -101,27 +98,20 @@ impl<S: Service> Session<S> {
         timeout(CLOSE_TIMEOUT, self.close(connection)).await?
     }
 
-    /// Serves requests until the connection fails, or must be closed so that the peer's certificate is verified again.
+    /// Serves requests until the connection fails, its key is removed, or the peer's certificate must be verified again.
     async fn serve(&self, connection: &mut Connection) -> io::Result<()> {
+        let access = &self.server.access;
+        let key_removed = access.key_removed(connection.key());
         let mut trace_context = Vec::new();
         tokio::select! {
             biased;
-            () = when_woken(sleep(MAX_TLS_AGE)), if self.server.sockets.uses_tls() => {}
+            () = when_woken(key_removed) => {}
+            () = when_woken(sleep(MAX_TLS_AGE)), if access.sockets.uses_tls() => {}
             failed = poll_fn(|cx| self.poll(connection, &mut trace_context, cx)) => return failed,
         }
         poll_fn(|cx| self.poll_expired(connection, cx)).await?;
         let _ = timeout(CLOSE_TIMEOUT, self.await_responses()).await;
         Ok(())
-    }
-
-    fn check(&self, hello: Frame<'_>) -> Result<(), Fault> {
-        match hello {
-            Frame::Hello(_, label) if !self.server.sockets.accepts(label) => {
-                Err(Fault::fixed(Kind::Refused, "the cluster labels differ; compare memberlist.cluster_label"))
-            }
-            Frame::Hello(wanted, _) => self.server.service.identify(wanted),
-            _ => Err(Fault::fixed(Kind::Unavailable, "the connection did not begin with a greeting")),
-        }
     }
 
     fn poll(

@@ -8,14 +8,14 @@ use std::time::Duration;
 use annulus_core::kv::{StoreKind, StoreName};
 use annulus_core::sharding::Endpoint;
 use annulus_core::swim::{Networks, SwimConfig};
-use annulus_core::wire::{Label, PacketOptions};
+use annulus_core::wire::Label;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
-use super::{InvalidSetting, Settings};
+use crate::actors::membership::keys::WireOptions;
 use crate::config::{Config, TlsMode};
 use crate::transport::Stream;
 use crate::transport::ports::{Connected, Ports};
@@ -30,7 +30,9 @@ pub(crate) type Primary = Box<dyn Fn() -> StoreName + Send + Sync>;
 /// A node's access to the network for messages.
 pub(crate) struct Sockets {
     pub(crate) config: Arc<Config>,
-    labels: PacketOptions,
+    /// The labels and the current keys. A node that gossips shares them with its gossip.
+    pub(crate) wire: Arc<WireOptions>,
+    label: Label,
     primary: Primary,
     allowed: Networks,
     tls: Option<Arc<dyn Secure>>,
@@ -41,6 +43,8 @@ pub(crate) struct Sockets {
 /// An open message port.
 pub(crate) struct Listener {
     pub(crate) port: u16,
+    /// Whether only this host, or a test cluster, can connect.
+    pub(crate) is_loopback: bool,
     pub(crate) incoming: BoxStream<'static, Connected>,
 }
 
@@ -48,27 +52,27 @@ impl Sockets {
     pub(crate) fn new(
         config: Arc<Config>,
         swim: &SwimConfig,
+        gossip: Option<Arc<WireOptions>>,
         tls: Option<Arc<dyn Secure>>,
         primary: Primary,
     ) -> Arc<Self> {
-        let labels = PacketOptions { keyring: Default::default(), ..swim.packet.clone() };
+        let wire = gossip.unwrap_or_else(|| WireOptions::new(swim.packet.clone()));
         let allowed = swim.allowed_networks.clone();
-        Arc::new(Self { config, labels, primary, allowed, tls, simulated: OnceLock::new() })
+        Arc::new(Self {
+            config,
+            wire,
+            label: swim.packet.label.clone(),
+            primary,
+            allowed,
+            tls,
+            simulated: OnceLock::new(),
+        })
     }
 
-    /// Fails if gossip has keys or TLS, a message port would accept peers without a valid certificate, and the settings
-    /// do not allow that.
-    pub(crate) fn check_protection(&self, settings: &Settings) -> Result<(), InvalidSetting> {
+    /// Returns `true` if TLS admits only peers with a valid certificate.
+    pub(super) fn verifies_certificates(&self) -> bool {
         let gossip = &self.config.memberlist;
-        let is_gossip_protected = gossip.tls_enabled || !gossip.encryption_keys.is_empty();
-        let authenticates =
-            self.tls.is_some() && gossip.tls_mode == TlsMode::Require && !gossip.tls_insecure_skip_verify;
-        if is_gossip_protected && !authenticates && !settings.allow_unauthenticated {
-            let reason = "is not set, but gossip is protected and the message port would not be. Set \
-                          memberlist.tls_enabled with verified certificates and tls_mode require, or call it";
-            return Err(("allow_unauthenticated", reason.to_owned()));
-        }
-        Ok(())
+        self.uses_tls() && gossip.tls_mode == TlsMode::Require && !gossip.tls_insecure_skip_verify
     }
 
     pub(super) fn uses_tls(&self) -> bool {
@@ -76,7 +80,7 @@ impl Sockets {
     }
 
     pub(super) fn label(&self) -> &[u8] {
-        self.labels.label.as_bytes()
+        self.label.as_bytes()
     }
 
     /// Returns `true` if a peer with this label may go on to name the process that it wants.
@@ -85,7 +89,7 @@ impl Sockets {
     /// process has read the same store, which proves that it belongs to the fleet.
     pub(super) fn accepts(&self, label: &[u8]) -> bool {
         let is_missing = label.is_empty() || self.label().is_empty();
-        Label::new(label).is_ok_and(|label| self.labels.accepts(&label))
+        Label::new(label).is_ok_and(|label| self.wire.options().accepts(&label))
             || (is_missing && (self.primary)() != StoreKind::Memberlist)
     }
 
@@ -104,13 +108,13 @@ impl Sockets {
     async fn bind(&self, address: Option<SocketAddr>, port: Option<u16>) -> io::Result<Listener> {
         if let Some(ports) = self.simulated.get() {
             let (port, incoming) = ports.listen(port)?;
-            return Ok(Listener { port, incoming });
+            return Ok(Listener { port, is_loopback: self.config.is_development(), incoming });
         }
         let listener = match address {
             Some(address) => TcpListener::bind(address).await?,
             None => TcpListener::bind((host(&self.config.node.address), port.unwrap_or(0))).await?,
         };
-        let port = listener.local_addr()?.port();
+        let bound = listener.local_addr()?;
         let incoming = stream::unfold(listener, |listener| async move {
             loop {
                 match listener.accept().await.and_then(|(stream, from)| connected(stream, from)) {
@@ -119,10 +123,14 @@ impl Sockets {
                 }
             }
         });
-        Ok(Listener { port, incoming: incoming.boxed() })
+        Ok(Listener {
+            port: bound.port(),
+            is_loopback: bound.ip().to_canonical().is_loopback(),
+            incoming: incoming.boxed(),
+        })
     }
 
-    pub(crate) async fn connect(&self, to: &Endpoint, deadline: Instant) -> io::Result<Box<dyn Stream>> {
+    pub(super) async fn connect(&self, to: &Endpoint, deadline: Instant) -> io::Result<Box<dyn Stream>> {
         let (stream, address) = match self.simulated.get() {
             Some(ports) => ports.connect(&to.peer.addr, to.port).await?,
             None => {
@@ -135,7 +143,7 @@ impl Sockets {
         Ok(tls.dialed(address, stream, deadline).await?.stream)
     }
 
-    pub(crate) async fn accept(
+    pub(super) async fn accept(
         &self,
         stream: Box<dyn Stream>,
         from: SocketAddr,

@@ -6,7 +6,7 @@ use annulus_core::wire::KeyError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyChangeError {
-    /// The node does not gossip.
+    /// The node does not gossip, and has no keys for message ports.
     #[error("this node does not use the memberlist store, so it has no gossip keys")]
     NoGossip,
     /// The node has no keys. Installing a first key at runtime would cut it off from all peers that have none.

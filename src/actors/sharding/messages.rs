@@ -28,8 +28,9 @@ use self::links::Links;
 use self::traffic::{ASK_BUCKETS, ErrorCounts};
 use super::registry::Registry;
 use super::table::Table;
+use crate::actors::messages::access::Access;
 use crate::actors::messages::mailbox::Mailbox;
-use crate::actors::messages::sockets::{Listener, Sockets};
+use crate::actors::messages::sockets::Listener;
 use crate::actors::messages::trace::Receiver;
 use crate::actors::messages::{Fault, Settings, Tasks};
 use crate::histogram::Histogram;
@@ -39,7 +40,7 @@ const IN_TRANSIT: Fault = Fault::fixed(Kind::Unavailable, "no instance served th
 /// One table's messaging state on this node.
 pub(crate) struct Exchange {
     settings: Settings,
-    sockets: Arc<Sockets>,
+    access: Access,
     /// One for each shard, or none if the table has no message port on this node.
     mailboxes: Box<[Arc<Mailbox>]>,
     links: Links,
@@ -66,8 +67,8 @@ impl Exchange {
         let mailboxes = (0..shards).map(|shard| Arc::new(Mailbox::new(shard, &settings))).collect();
         let exchange = table.messages.get_or_init(|| {
             Arc::new(Self {
+                access: Access::new(registry.sockets.clone(), &settings),
                 settings,
-                sockets: registry.sockets.clone(),
                 mailboxes,
                 links: Links::default(),
                 deferred: Deferred::default(),

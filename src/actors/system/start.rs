@@ -258,7 +258,8 @@ impl System {
             let mirror = mirror.cloned();
             let single = store.name();
             let primary = move || mirror.as_ref().map_or(single, |mirror| mirror.status.load().primary);
-            Sockets::new(config.clone(), &swim, message_tls, Box::new(primary))
+            let wire = gossip.as_ref().map(|gossip| gossip.transport.wire.clone());
+            Sockets::new(config.clone(), &swim, wire, message_tls, Box::new(primary))
         };
         let sharding = Arc::new(Registry {
             env: env.clone(),

@@ -3,6 +3,7 @@
 use annulus_core::wire::Key;
 use serde::{Deserialize, Serialize};
 
+use crate::actors::membership::keys::WireOptions;
 use crate::actors::protocol::ChangeKeys;
 use crate::actors::protocol::keys::KeyChangeError;
 use crate::actors::supervision::ask::{AskError, ask_once};
@@ -23,12 +24,12 @@ pub struct KeyStatus {
 }
 
 impl Node {
-    /// Returns the node's gossip encryption keys, primary key first. The list is empty if the node does not encrypt or
-    /// does not use gossip.
+    /// Returns the node's gossip encryption keys, primary key first. They also protect its message ports. The list is
+    /// empty if the node has no keys, or can use them for neither.
     #[must_use]
     pub fn keys(&self) -> Vec<KeyStatus> {
-        let Some(gossip) = &self.system.gossip else { return Vec::new() };
-        let keyring = gossip.transport.wire.options().keyring.clone();
+        let Some(wire) = self.wire_options() else { return Vec::new() };
+        let keyring = wire.options().keyring.clone();
         let configured: Vec<Key> = self
             .config()
             .memberlist
@@ -72,8 +73,19 @@ impl Node {
         self.change_keys(ChangeKeys::Remove(id.to_owned())).await
     }
 
+    /// Returns the holder of the keys. Without gossip, only the message ports use them.
+    fn wire_options(&self) -> Option<&WireOptions> {
+        #[cfg(feature = "messages")]
+        if self.system.gossip.is_none() && !self.config().memberlist.encryption_keys.is_empty() {
+            return Some(&*self.system.sharding.sockets.wire);
+        }
+        self.system.gossip.as_ref().map(|gossip| &*gossip.transport.wire)
+    }
+
     async fn change_keys(&self, change: ChangeKeys) -> Result<(), KeyChangeError> {
-        let Some(gossip) = &self.system.gossip else { return Err(KeyChangeError::NoGossip) };
+        let Some(gossip) = &self.system.gossip else {
+            return self.wire_options().ok_or(KeyChangeError::NoGossip)?.change_keys(&change).map(drop);
+        };
         ask_once(gossip.membership.clone(), change).await.unwrap_or_else(|unanswered| match unanswered {
             AskError::Died => Err(KeyChangeError::Interrupted),
             AskError::Closed => Err(KeyChangeError::Closed),

@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use tracing::Span;
 
 use crate::actors::messages::InvalidSetting;
+use crate::actors::messages::access::Access;
 use crate::actors::messages::actor::call_actor;
 use crate::actors::messages::handler::{Outcome, Target};
 use crate::actors::messages::sockets::Listener;
@@ -25,8 +26,9 @@ impl ShardingBuilder {
         self
     }
 
-    /// Opens the message port without mutual TLS although gossip has keys or TLS. Any program that reaches the port
-    /// may then be able to send messages and to read states.
+    /// Exchanges messages also with peers that prove neither a gossip key nor a certificate, such as nodes of 0.1.6.
+    /// Any program that reaches the port may then be able to send messages and to read states. Connections between
+    /// nodes that have the key are still encrypted.
     ///
     /// Requires the feature `messages`.
     pub fn allow_unauthenticated(mut self) -> Self {
@@ -99,10 +101,11 @@ impl ShardingBuilder {
             return Ok(None);
         }
         let sockets = &self.ring.sharding().0.sockets;
-        sockets.check_protection(settings)?;
-        let listener = sockets.listen(settings.listen, None).await;
         let advice = "Set it to a free port on an address of this machine";
-        listener.map(Some).map_err(|failure| ("listen", format!("{failure}. {advice}")))
+        let listener = sockets.listen(settings.listen, None).await;
+        let listener = listener.map_err(|failure| ("listen", format!("{failure}. {advice}")))?;
+        Access::new(sockets.clone(), settings).check_port(listener.is_loopback)?;
+        Ok(Some(listener))
     }
 }
 

@@ -157,6 +157,7 @@ async fn start(setup: &Setup) -> (Node, ShardRouter) {
     let ip = setup.gossip.ip();
     let config = Config::builder(&setup.id).bind(ip, setup.gossip.port()).join_members(&setup.seeds);
     let mut config = config.address(format!("{ip}:80")).ring("servers").build().unwrap();
+    config.memberlist.encryption_keys = vec!["AAECAwQFBgcICQoLDA0ODw==".into()];
     if let Some(etcd) = setup.etcd {
         config.kv.etcd.endpoints = vec![etcd.to_string()];
     }

@@ -1,22 +1,26 @@
-//! Replaces a link's TLS connection periodically, so that both sides verify the other's certificate again.
+//! Replaces a link's connection: periodically with TLS, so that both sides verify the other's certificate again, and
+//! when this node encrypts with another gossip key.
 //!
 //! No request fails or overtakes another:
 //!
 //! 1. The link opens a second connection, while the first one carries requests.
 //! 2. It stops sending, and pings on the first connection. The reply shows that the peer has queued all earlier requests.
 //! 3. It sends on the second connection, and reads the first one until the earlier requests have their responses.
+//!
+//! After a change of the key, step 2 comes first, because the peer may remove the old key at any time.
 
 use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::task::{Context, Poll};
 
 use annulus_core::sharding::frame::{Frame, Request, RequestId};
 use tokio::time::sleep;
 
 use super::{End, Link, PING};
-use crate::actors::messages::Kind;
+use crate::actors::messages::access::Access;
 use crate::actors::messages::connection::{Connection, HANDSHAKE_TIMEOUT, MAX_TLS_AGE};
-use crate::actors::messages::sockets::Sockets;
+use crate::actors::messages::{Fault, Kind};
 use crate::actors::slice::when_woken;
 use crate::tls::RENEWAL_AGE;
 
@@ -68,25 +72,32 @@ impl<'a> Predecessor<'a> {
         while self.requests.pop_if(|id| !state.pending.contains_key(id)).is_some() {}
         has_ended || self.requests.is_empty()
     }
+
+    /// Fails the requests that still wait for a response.
+    fn fail(&self, fault: &Fault) {
+        for (caller, _) in self.requests.iter().filter_map(|id| self.link.remove(*id)) {
+            let _ = caller.send(Err(fault.clone()));
+        }
+    }
 }
 
 impl Drop for Predecessor<'_> {
     fn drop(&mut self) {
-        for (caller, _) in self.requests.iter().filter_map(|id| self.link.remove(*id)) {
-            let _ = caller.send(Err(self.link.fault(Kind::Interrupted, "the connection ended before the reply")));
-        }
+        self.fail(&self.link.fault(Kind::Interrupted, "the connection ended before the reply"));
     }
 }
 
 impl Link {
     /// Carries requests until the current connection ends, or cannot be replaced in time.
-    pub(super) async fn carry_with_renewals(&self, mut current: Carrier, sockets: &Sockets) -> End {
+    pub(super) async fn carry_with_renewals(&self, mut current: Carrier, access: &Access) -> End {
         let mut predecessors = Vec::new();
         loop {
-            let successor = tokio::select! {
+            let key_replaced = access.key_replaced(current.connection.key());
+            let opened = tokio::select! {
                 biased;
+                () = when_woken(key_replaced) => None,
                 end = poll_fn(|cx| self.poll_all(&mut current, &mut predecessors, cx)) => return end,
-                successor = when_woken(self.open_successor(sockets)) => successor?,
+                opened = when_woken(self.open_successor(access)), if access.sockets.uses_tls() => Some(opened?),
             };
             current.role = Role::Yielding;
             current.connection.queue(Frame::Request(Request { id: BARRIER, ..PING }));
@@ -94,13 +105,36 @@ impl Link {
                 Poll::Pending if current.role == Role::Retired => Poll::Ready(None),
                 polled => polled.map(Some),
             });
-            if let Some(end) = barrier.await {
-                return end;
+            let farewell = barrier.await.transpose()?;
+            let predecessor = Predecessor::new(self, current, &predecessors);
+            match farewell {
+                // The peer has closed this connection in order. The unsent requests can still use the next one.
+                Some(farewell) => predecessor.fail(&farewell),
+                None => predecessors.push(predecessor),
             }
-            let retired = std::mem::replace(&mut current, Carrier::new(successor));
-            let predecessor = Predecessor::new(self, retired, &predecessors);
-            predecessors.push(predecessor);
+            let successor = match opened {
+                Some(connection) => Ok(connection),
+                None => self.connect_beside(&mut predecessors, access).await,
+            };
+            current = match successor {
+                Ok(connection) => Carrier::new(connection),
+                Err(end) => return end,
+            };
         }
+    }
+
+    /// Connects, and meanwhile delivers the responses on the replaced connections.
+    async fn connect_beside(
+        &self,
+        predecessors: &mut Vec<Predecessor<'_>>,
+        access: &Access,
+    ) -> Result<Connection, End> {
+        let mut connect = pin!(self.connect(access));
+        poll_fn(|cx| {
+            predecessors.retain_mut(|predecessor| !predecessor.is_finished(cx));
+            connect.as_mut().poll(cx)
+        })
+        .await
     }
 
     fn poll_all(
@@ -115,9 +149,9 @@ impl Link {
 
     /// Opens the next connection when it is due. If that fails, the current one may last until the peer closes it in
     /// order.
-    async fn open_successor(&self, sockets: &Sockets) -> io::Result<Connection> {
+    async fn open_successor(&self, access: &Access) -> io::Result<Connection> {
         sleep(RENEWAL_AGE).await;
-        if let Ok(connection) = self.connect(sockets).await {
+        if let Ok(connection) = self.connect(access).await {
             return Ok(connection);
         }
         sleep(MAX_TLS_AGE.saturating_sub(RENEWAL_AGE) + HANDSHAKE_TIMEOUT).await;

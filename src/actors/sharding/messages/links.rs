@@ -106,8 +106,8 @@ impl Driver {
     }
 
     async fn converse(&self) -> End {
-        match self.link.connect(&self.exchange.sockets).await {
-            Ok(connection) => self.link.carry(connection, &self.exchange.sockets).await,
+        match self.link.connect(&self.exchange.access).await {
+            Ok(connection) => self.link.carry(connection, &self.exchange.access).await,
             Err(end) => end,
         }
     }

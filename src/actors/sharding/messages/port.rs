@@ -16,7 +16,7 @@ use crate::actors::sharding::table::Table;
 pub(super) async fn run(table: Arc<Table>, exchange: Arc<Exchange>, listener: Listener, incarnation: u64) {
     let server = Server {
         service: Port { table: table.clone(), exchange: exchange.clone(), incarnation },
-        sockets: exchange.sockets.clone(),
+        access: exchange.access.clone(),
         tasks: exchange.tasks.clone(),
         max_bytes: exchange.settings.max_bytes,
     };
