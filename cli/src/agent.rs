@@ -63,8 +63,8 @@ pub(crate) struct Agent {
     #[arg(long, value_enum, default_value_t, value_name = "FORM")]
     log_format: LogFormat,
 
-    /// Keep new ring instances JOINING until this TCP port accepts connections, but no longer than the ring's
-    /// `hand_over_timeout`. Use it when the agent is a sidecar, with the port of your server.
+    /// Keep new ring instances JOINING until this TCP port accepts connections. Use it when the agent is a sidecar,
+    /// with the port of your server.
     #[arg(long, env = "ANNULUS_WAIT_FOR_PORT", hide_env_values = true, value_name = "HOST:PORT")]
     #[arg(value_parser = crate::address::host_port)]
     wait_for_port: Option<String>,
