@@ -39,7 +39,7 @@ struct Sockets {
 impl NetTransport {
     /// Binds UDP and TCP on every address, with the same port. Port 0 picks one that is free for all of them.
     ///
-    /// Duplicate addresses are bound once. Traffic leaves from the first address in the destination's address family.
+    /// Duplicate addresses are bound once. Packets are sent from the first address in the destination's address family.
     ///
     /// # Errors
     /// Returns a [`BindError`] if an address cannot be bound, if `ips` is empty, or if called outside a tokio runtime.

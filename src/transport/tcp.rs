@@ -51,7 +51,9 @@ fn source(bound: &[SocketAddr], to: IpAddr) -> Option<IpAddr> {
     let ips = bound.iter().map(SocketAddr::ip);
     // A loopback address has no route to other hosts.
     let mut usable = ips.filter(|ip| ip.is_ipv4() == to.is_ipv4() && (to.is_loopback() || !ip.is_loopback()));
-    usable.next().filter(|ip| !ip.is_unspecified() && *ip != Ipv4Addr::LOCALHOST)
+    // Of several addresses, only the routing table knows which one the peer can reply to.
+    let only = usable.next().filter(|_| usable.next().is_none());
+    only.filter(|ip| !ip.is_unspecified() && *ip != Ipv4Addr::LOCALHOST)
 }
 
 async fn dial(bound: &[SocketAddr], to: SocketAddr) -> io::Result<TcpStream> {
@@ -153,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_leaves_from_the_first_bound_address_that_can_reach_the_peer() {
+    fn a_stream_leaves_from_the_only_bound_address_that_can_reach_the_peer() {
         let of = |bound: &[&str], to: &str| {
             let bound: Vec<SocketAddr> = bound.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), 7946)).collect();
             source(&bound, to.parse().unwrap()).map(|ip| ip.to_string())
@@ -162,6 +164,7 @@ mod tests {
         assert_eq!(of(&["10.0.0.1", "fd00::1"], "fd00::2").unwrap(), "fd00::1");
         assert_eq!(of(&["127.0.0.2"], "127.0.0.3").unwrap(), "127.0.0.2");
         assert_eq!(of(&["127.0.0.2"], "10.0.0.2"), None);
+        assert_eq!(of(&["10.0.0.1", "192.168.1.1"], "192.168.1.2"), None);
         assert_eq!(of(&["0.0.0.0"], "10.0.0.2"), None);
     }
 }
