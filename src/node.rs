@@ -131,6 +131,7 @@ const MAX_RELOAD_ATTEMPTS: u32 = 3;
 /// let config = Config::builder("cache-1")
 ///     .address("10.0.0.5:9095")
 ///     .join_members(["10.0.0.6:7946"])
+///     .encryption_key(std::env::var("GOSSIP_KEY")?)
 ///     .ring("cache")
 ///     .build()?;
 /// let node = Node::builder(config).start().await?;

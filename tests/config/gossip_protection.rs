@@ -78,6 +78,20 @@ fn a_program_can_make_every_choice_and_may_add_its_key_after_the_build() {
     assert!(!is_refused(&config));
 }
 
+#[test]
+fn an_empty_variable_is_no_decision_to_have_no_label() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("annulus.yaml");
+    for (label, expected) in [("${LABEL}", true), ("${LABEL:-}", false)] {
+        let text =
+            format!("node: {{ id: n1 }}\nmemberlist: {{ cluster_label: '{label}', gossip_verify_incoming: false }}");
+        std::fs::write(&file, text).unwrap();
+        let config = Config::loader().file(&file).expand_env_from([("LABEL", "")]).load().unwrap().config;
+        let problems = Node::check(&config).problems;
+        assert_eq!(problems.iter().any(|problem| problem.key == "memberlist.cluster_label"), expected, "{problems:?}");
+    }
+}
+
 #[tokio::test]
 async fn an_unprotected_node_on_loopback_does_not_contact_a_seed_on_another_host() {
     let endpoint = MemoryNetwork::new().endpoint("127.0.0.1:7946".parse().unwrap());

@@ -16,7 +16,7 @@ use crate::config::{Config, StoreKind, schema};
 const GOSSIP_KEYS: &str = "memberlist.encryption_keys";
 
 /// The endings of the protective settings that are not secrets themselves.
-const PROTECTIVE: [&str; 8] = [
+const PROTECTIVE: [&str; 9] = [
     "_token_file",
     ".password_file",
     ".username",
@@ -25,6 +25,7 @@ const PROTECTIVE: [&str; 8] = [
     ".tls_ca_path",
     ".tls_server_name",
     ".cidrs_allowed",
+    ".cluster_label",
 ];
 
 /// Precedes the name of an empty variable in a file that is expanded to find out where that variable is used.
@@ -93,6 +94,10 @@ pub(in crate::config) fn is_lacking(config: &Config, key: &str) -> bool {
     let uses_etcd = kv.connections().iter().any(|(_, name)| *name == StoreKind::Etcd);
     let is_needed = match key {
         GOSSIP_KEYS => config.runs_gossip(),
+        // An empty label would count as the decision to have none.
+        "memberlist.cluster_label" => {
+            config.runs_gossip() && memberlist.encryption_keys.is_empty() && !config.is_development()
+        }
         "kv.consul.acl_token" => kv.uses_consul() && kv.consul.acl_token_file.is_empty(),
         "kv.consul.acl_token_file" => kv.uses_consul() && kv.consul.acl_token.is_empty(),
         "kv.etcd.password" => uses_etcd && kv.etcd.password_file.is_empty(),
