@@ -27,6 +27,8 @@ struct Target {
     ring: u32,
     /// The instance's time of registration, if the sender has its entry.
     registered: Option<i64>,
+    /// The random number in that entry. Two clusters can have the same ring and ids, and start in the same second.
+    identity: Option<u64>,
 }
 
 impl Target {
@@ -38,19 +40,29 @@ impl Target {
             instance: field("instance")?.parse().ok()?,
             ring: field("ring")?.parse().ok()?,
             registered: field("registered").and_then(|time| time.parse().ok()),
+            identity: field("identity").and_then(|number| number.parse().ok()),
         })
     }
 
     fn encode(&self) -> String {
-        let Self { hop, instance, ring, registered } = self;
+        let Self { hop, instance, ring, registered, identity } = self;
         let registered = registered.map(|time| format!(",registered={time}")).unwrap_or_default();
-        format!("hop={hop},instance={instance},ring={ring}{registered}")
+        let identity = identity.map(|number| format!(",identity={number}")).unwrap_or_default();
+        format!("hop={hop},instance={instance},ring={ring}{registered}{identity}")
     }
 
     /// Returns `true` if the sender has seen this entry, and not the one of a namesake in another cluster.
     fn describes(&self, entry: &Instance) -> bool {
-        self.registered.is_none_or(|time| time == entry.registered_timestamp)
+        match self.identity.zip(identity_of(entry)) {
+            Some((wanted, own)) => wanted == own,
+            None => self.registered.is_none_or(|time| time == entry.registered_timestamp),
+        }
     }
+}
+
+/// Returns `None` if 0.1.6 or another program wrote the entry.
+fn identity_of(entry: &Instance) -> Option<u64> {
+    entry.versions.get(&Instance::IDENTITY_FEATURE).copied()
 }
 
 /// The hashes of one ring's key.
@@ -104,6 +116,7 @@ impl Targets {
             instance: key_hash(id),
             ring: self.hashes.in_gossip.filter(|_| is_in_gossip).unwrap_or(self.hashes.in_store),
             registered: entry.map(|entry| entry.registered_timestamp),
+            identity: entry.and_then(identity_of),
         };
         if let Ok(header) = HeaderValue::try_from(target.encode()) {
             head.headers.insert(TARGET_HEADER, header);

@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use annulus_core::ring::Instance;
+use rand::RngExt as _;
+
 use super::transfers::TransferCallback;
+use crate::env::Env;
 
 /// Returns a tenant's shard size in instances or partitions, given the ring name and the tenant. 0 means all.
 pub(crate) type ShardSizes = Arc<dyn Fn(&str, &str) -> usize + Send + Sync>;
@@ -22,15 +26,10 @@ pub(crate) struct InstanceOptions {
 }
 
 impl InstanceOptions {
-    /// Returns the versions to publish in a ring. An instance with actors also gets a random identity.
-    #[cfg_attr(not(feature = "messages"), expect(unused_variables, reason = "no instance has actors"))]
-    pub(crate) fn versions_in(&self, ring: &str, env: &crate::env::Env) -> BTreeMap<u64, u64> {
-        #[cfg(feature = "messages")]
-        if self.actors.contains_key(ring) {
-            let mut versions = self.versions.clone();
-            versions.insert(annulus_core::ring::Instance::IDENTITY_FEATURE, rand::RngExt::random(&mut env.rng()));
-            return versions;
-        }
-        self.versions.clone()
+    /// Returns the versions to publish in a ring, with a new random identity.
+    pub(crate) fn versions_with_identity(&self, env: &Env) -> BTreeMap<u64, u64> {
+        let mut versions = self.versions.clone();
+        versions.insert(Instance::IDENTITY_FEATURE, env.rng().random());
+        versions
     }
 }

@@ -220,7 +220,7 @@ fn start_heartbeat(
             zone: config.node.zone.clone(),
             num_tokens: usize::try_from(ring.num_tokens).unwrap_or(128),
             generator,
-            versions: instance_options.versions_in(&ring.name, events.env()),
+            versions: instance_options.versions_with_identity(events.env()),
             heartbeat_period: ring.heartbeat_period,
             heartbeat_timeout: ring.heartbeat_timeout,
             propagation_delay: max_update_delay(config),
