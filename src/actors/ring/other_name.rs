@@ -13,7 +13,7 @@ pub(super) fn report(events: &EventHub, section: &str, ring: &str, key: &str, ho
     let text = format!(
         "{section}[].key is not set, and the default {key:?} holds a ring with another name, to which {holder} \
          belongs. This node neither joins nor reads that ring. Give ring {ring} its own key, such as `key: {ring}`. To \
-         share the other ring, use its name, or write its key"
+         share the other ring, use its name, or write its key. If the other ring is gone, restart this node"
     );
     events.raise(ProblemCode::RingKeyTaken, ring, Severity::NotReady, text);
 }
