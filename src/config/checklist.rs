@@ -29,12 +29,17 @@ pub(super) fn steps(config: &Config) -> Vec<ConfigProblem> {
          values only in memory, set it to false",
     );
 
-    let has_open_ports = !config.runs_gossip()
-        && memberlist.encryption_keys.is_empty()
-        && !memberlist.tls_enabled
-        && memberlist.gossip_verify_incoming;
+    let ports_need_key = !memberlist.tls_enabled && memberlist.gossip_verify_incoming;
+    let has_key = !memberlist.encryption_keys.is_empty();
+    let is_local = config.node.address.rsplit_once(':').is_none_or(|(host, _)| is_loopback(host));
     step(
-        has_open_ports && config.node.address.rsplit_once(':').is_some_and(|(host, _)| !is_loopback(host)),
+        ports_need_key && has_key,
+        "memberlist.encryption_keys",
+        "if the program sends messages to shards or instances, call allow_unauthenticated on every table and actor, \
+         including routers and gateways, until all nodes are upgraded",
+    );
+    step(
+        ports_need_key && !has_key && !is_local && !config.runs_gossip(),
         "memberlist.gossip_verify_incoming",
         "if the program sends messages to shards or instances, set it to false. Add a key after the upgrade",
     );

@@ -125,7 +125,13 @@ impl Unconfirmed {
             true => NO_OTHER_MEMBER.to_owned(),
             false => format!("no response from {}", list(&self.silent)),
         };
-        format!("written locally but not confirmed ({:?}): confirmed by {by}; {rest}", self.concern)
+        let remedy = match self.concern {
+            Concern::Majority | Concern::MajorityOfZones if !self.silent.is_empty() => {
+                ". If those members are gone for good, start replacements or restart this node"
+            }
+            _ => "",
+        };
+        format!("written locally but not confirmed ({:?}): confirmed by {by}; {rest}{remedy}", self.concern)
     }
 }
 

@@ -189,6 +189,7 @@ pub(super) fn start_gossip(
         removal_window,
         max_keys: usize::try_from(config.memberlist.max_keys).unwrap_or(usize::MAX),
         max_bytes: usize::try_from(config.memberlist.max_bytes.0).unwrap_or(usize::MAX),
+        ignores_memory_limit: config.memberlist.ignore_memory_limit,
         own_types_to_all: to_all,
         node: compact.then(|| name.clone()),
         history_bytes: usize::try_from(config.memberlist.message_history_buffer_bytes.0).unwrap_or(usize::MAX),

@@ -259,6 +259,9 @@ section! {
         /// Maximum total size of the values in the gossip store. Values beyond it, except rings, are rejected and
         /// reported as a problem. Higher values allow more memory use.
         pub max_bytes: ByteSize = ByteSize(512 << 20),
+        /// Accept writes up to max_bytes even if the process uses over three quarters of its memory limit, for example
+        /// for the application's own cache.
+        pub ignore_memory_limit: bool,
         /// Maximum size of a page, the unit in which nodes transfer values to catch up or repair. Higher values are
         /// faster on links with high latency but use more memory. Between 64B and 16MiB.
         pub page_size: ByteSize = ByteSize(2 << 20),

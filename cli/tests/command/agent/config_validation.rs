@@ -71,8 +71,9 @@ fn the_check_and_the_agent_give_the_same_error_for_unprotected_gossip() {
     let [checked, started] = [&["config", "check"][..], &["agent"]].map(|command| run(command, "bind_port: 0"));
     assert_eq!((checked.status.code(), started.status.code()), (Some(1), Some(1)));
     let error = String::from_utf8(checked.stderr).unwrap();
-    assert!(error.starts_with("memberlist.encryption_keys: ") && error.lines().count() == 1, "{error}");
-    assert!(String::from_utf8_lossy(&started.stderr).contains(error.trim()), "{started:?}");
+    let errors: Vec<_> = error.lines().filter(|line| !line.starts_with("before an upgrade")).collect();
+    assert!(errors.len() == 1 && errors[0].starts_with("memberlist.encryption_keys: "), "{error}");
+    assert!(String::from_utf8_lossy(&started.stderr).contains(errors[0]), "{started:?}");
     assert!(run(&["config", "check"], "cluster_label: '', gossip_verify_incoming: false").status.success());
 }
 
@@ -465,6 +466,7 @@ fn check_names_each_step_of_an_upgrade_until_it_is_taken() {
         ("node: { id: n1, data_dir: '$DIR' }", "memberlist.durable", "memberlist.durable=true"),
         ("http: { listen: '0.0.0.0:8080' }", "http.protect_values", "http.protect_values=false"),
         ("rings: [{ name: orders }]", "rings[0].key", "rings.0.key=ring"),
+        ("", "memberlist.encryption_keys", "memberlist.gossip_verify_incoming=false"),
         (consul, "kv.root", "kv.root="),
         (two_stores, "kv.multi.keep_tombstones", "kv.multi.keep_tombstones=false"),
     ];

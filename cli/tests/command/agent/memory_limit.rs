@@ -21,7 +21,7 @@ fn limit_memory(agent: &Agent) {
 }
 
 #[tokio::test]
-async fn writes_are_refused_before_the_limit_and_deletes_make_room() {
+async fn writes_are_refused_before_the_limit_and_smaller_values_make_room() {
     if Command::new("prlimit").arg("--version").output().is_err() {
         return annulus_testkit::skip_or_fail("prlimit");
     }
@@ -42,8 +42,9 @@ async fn writes_are_refused_before_the_limit_and_deletes_make_room() {
     assert_eq!(agent.get(&path(0)).await.0, 200);
     assert_eq!(agent.get("/api/v1/export?prefix=annulus/kv/0").await.0, 200, "a backup is still possible");
 
-    for number in 0..5 {
-        assert_eq!(agent.request("DELETE", &path(number), "").await.0 / 100, 2);
+    assert_eq!(agent.request("DELETE", &path(0), "").await.0 / 100, 2);
+    for number in 1..6 {
+        assert_eq!(agent.request("PUT", &path(number), r#"{"text": ""}"#).await.0, 200);
     }
     assert_eq!(agent.request("PUT", &path(written), &body).await.0, 200);
 }

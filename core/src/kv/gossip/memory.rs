@@ -1,8 +1,8 @@
 //! Stops the store's growth through local writes before the process runs out of memory.
 //!
 //! A value needs between two and 26 times its encoded size in memory, so the process's real use decides. Once that
-//! nears the limit, the store's current size becomes a ceiling. Deleting keys then makes room again, even if the
-//! allocator keeps the freed memory. Loading, catching up and merging ignore the ceiling, so no stored value is lost.
+//! nears the limit, the store's current size becomes a ceiling. Room below the ceiling can be used again, even if
+//! the allocator keeps freed memory. Loading, catching up and merging ignore the ceiling, so no stored value is lost.
 
 use super::GossipStore;
 
@@ -10,7 +10,7 @@ use super::GossipStore;
 const STEP: usize = 64 << 10;
 
 /// The store may always take the limit divided by this, so that an application's own memory cannot block small values.
-const GUARANTEED_DIVISOR: usize = 1024;
+const GUARANTEED_DIVISOR: usize = 256;
 
 /// The memory of the process under one limit, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +58,9 @@ impl GossipStore {
     /// Updates the ceiling before a local write. `measure` returns the process's memory under each of its limits, and
     /// is called only when that is due. Returns the reason for refusals if the store has reached the ceiling.
     pub fn check_memory(&mut self, measure: impl FnOnce() -> Vec<Memory>) -> Option<String> {
+        if self.config.ignores_memory_limit {
+            return None;
+        }
         let bytes = self.contents.occupied_bytes();
         let guard = &mut self.memory;
         guard.measured_at = guard.measured_at.min(bytes);

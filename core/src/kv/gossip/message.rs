@@ -35,6 +35,8 @@ pub struct GossipConfig {
     /// peers are dropped, and the key is reported. Rings ([`Codec::goes_first`](crate::kv::Codec::goes_first)) are
     /// exempt. Default 512 MiB.
     pub max_bytes: usize,
+    /// Whether local writes may grow the store although the process's memory is scarce.
+    pub ignores_memory_limit: bool,
     /// How far in the future a key's creation or delete may be timestamped. A timestamp beyond this is reported as a
     /// clock error. A delete with such a timestamp is kept only for [`obsolete_timeout`](Self::obsolete_timeout), not
     /// until the timestamp has passed. Default 30 minutes.
@@ -83,6 +85,7 @@ impl Default for GossipConfig {
             removal_window: Duration::ZERO,
             max_keys: 100_000,
             max_bytes: 512 << 20,
+            ignores_memory_limit: false,
             max_clock_skew: Duration::from_secs(30 * 60),
             own_types_to_all: false,
             node: None,
