@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use annulus::config::{StoreName, TokenStrategy};
 use annulus::sharding::MessageErrorKind::*;
 use annulus::testing::{Cluster, MemoryBackend, RING};
+use annulus_core::ring::Instance;
 use annulus_core::test_support::seeds::seeds;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -70,7 +71,7 @@ fn a_restart_keeps_the_identity_in_the_entry_and_lookups_do_not_show_it() {
     let ring = cluster.node(0).ring(RING).unwrap();
     let stored = || ring.snapshot().desc().instances.get("node-1").unwrap().versions.clone();
     let before = stored();
-    assert_eq!(before.len(), 1);
+    assert!(before.contains_key(&Instance::IDENTITY_FEATURE));
     assert!(ring.snapshot().instance("node-1").unwrap().versions.is_empty());
     cluster.kill(1);
     cluster.restart(1);
