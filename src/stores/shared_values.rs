@@ -44,7 +44,8 @@ impl SharedValues {
     }
 
     pub(crate) fn contains(&self, key: &str) -> bool {
-        !key.starts_with(&*self.prefix) && Scope::of_key(&self.codecs, key).is_some()
+        let is_own = !self.prefix.is_empty() && key.starts_with(&*self.prefix);
+        !is_own && Scope::of_key(&self.codecs, key).is_some()
     }
 
     /// Returns a store that refuses these keys.

@@ -97,6 +97,7 @@ fn a_cluster_with_its_own_prefix_uses_values_only_once_it_has_chosen_a_root() {
 async fn a_program_with_values_outside_its_prefix_does_not_start_without_a_root() {
     for (settings, values, is_refused) in [
         ("kv.prefix=a/", "limits/", true),
+        ("kv.prefix=", "limits/", true),
         ("kv.prefix=a/", "a/limits/", false),
         ("kv.prefix=a/ kv.root=", "limits/", false),
         ("kv.prefix=a/ kv.root=a/", "limits/", false),

@@ -27,8 +27,9 @@ pub(super) fn problems(config: &Config, found: &mut Problems) {
 /// Returns a warning for `config check`. A running node does not report it as a problem, because the settings are
 /// correct for a cluster that has no neighbours.
 pub(crate) fn advice(config: &Config) -> Option<ConfigProblem> {
-    let is_unseparated =
-        !config.kv.root.is_empty() && config.runs_gossip() && config.memberlist.cluster_label.is_empty();
+    let memberlist = &config.memberlist;
+    let is_separated = !memberlist.cluster_label.is_empty() || !memberlist.encryption_keys.is_empty();
+    let is_unseparated = !config.kv.root.is_empty() && config.runs_gossip() && !is_separated;
     let reason = "does not separate clusters in gossip; also set memberlist.cluster_label".to_owned();
     is_unseparated.then(|| ConfigProblem { key: KEY.to_owned(), reason })
 }
@@ -45,7 +46,7 @@ impl Config {
     /// decided whether it shares the values outside that prefix.
     pub(crate) fn is_sharing_undecided(&self) -> bool {
         let kv = &self.kv;
-        let has_own_prefix = !kv.prefix.is_empty() && kv.prefix != KvConfig::default().prefix;
+        let has_own_prefix = kv.prefix != KvConfig::default().prefix;
         let has_decided = !kv.root.is_empty() || self.choices.contains(KEY);
         has_own_prefix && !has_decided && kv.names().into_iter().any(StoreName::is_remote)
     }
