@@ -93,8 +93,9 @@ fn starts(store: &str, place: &str) {
     let _agent = ChildGuard::from(agent.stdin(Stdio::null()).spawn().unwrap());
 
     let ask = |arguments: &[&str]| -> Value {
-        let output =
-            clean_command(PROGRAM).args(arguments).args(["--output", "json", "--node", &url]).output().unwrap();
+        let mut command = clean_command(PROGRAM);
+        command.env("ANNULUS_TOKEN_FILE", format!("{host}/etc/annulus/admin.token"));
+        let output = command.args(arguments).args(["--output", "json", "--node", &url]).output().unwrap();
         assert!(output.status.success(), "{arguments:?}: {output:?}");
         serde_json::from_slice(&output.stdout).unwrap()
     };

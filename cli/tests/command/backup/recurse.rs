@@ -105,7 +105,7 @@ async fn keys_that_cannot_be_addressed_changed_or_seen_are_reported_and_the_othe
 
         let failures = ["map/app//odd: FAILED", "map/app/locked: FAILED", "2 keys deleted", "2 keys failed"];
         app.run("kv delete --recurse map/app/", 1, &failures);
-        app.run("kv delete map/app//odd", 1, &["empty path segment"]);
+        app.run("kv delete map/app//odd", 1, &["consul refused delete"]);
         assert_eq!(app.run("kv list map/app/", 0, &[]), "map/app//odd\nmap/app/locked\n");
         app.run("kv delete --recurse map/other/", 1, &["1 key deleted", r#"ACLs may hide keys under "map/other/""#]);
         app.node.stop().await;
