@@ -423,6 +423,11 @@ async fn every_framework_mount_serves_the_same_responses_under_its_prefix() {
         assert_eq!((without_slash.status().as_u16(), location.as_deref()), (307, Some("./annulus/")), "{mount}");
         for path in PAGES {
             let response = get(&format!("/annulus{path}"), BROWSER).await;
+            // Only actix-web reports that its listener is on loopback.
+            if mount != "actix-web" && ["/store", "/migration"].contains(&path) {
+                assert_eq!(response.status(), 403, "{mount} {path}");
+                continue;
+            }
             assert_eq!(response.status(), 200, "{mount} {path}");
             assert!(response.headers()[CONTENT_SECURITY_POLICY].to_str().unwrap().contains("default-src 'none'"));
             let html = response.text().await.unwrap();

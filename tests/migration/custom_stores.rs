@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use annulus::config::{Config, StoreKind, StoreName};
-use annulus::http::Api;
 use annulus::http::types::{GuideOrder, Preflight};
+use annulus::http::{Api, Caller};
 use annulus::migration::Stage;
 use annulus::stores::backend::{Backend as _, Consistency};
 use annulus::testing::{Cluster, ClusterBuilder, MemoryBackend, RING};
@@ -47,6 +47,8 @@ fn get_without_user_agent(cluster: &Cluster, path: &str) -> Value {
 }
 
 fn send(cluster: &Cluster, path: &str, request: hyper::http::request::Builder) -> String {
+    let loopback = [127, 0, 0, 1].into();
+    let request = request.extension(Caller { peer: loopback, listener: loopback });
     let request = request.header("host", "localhost").body(Empty::<bytes::Bytes>::new()).unwrap();
     let body = cluster.run(async {
         let response = Api::new(cluster.node(0).clone()).handle(request).await;

@@ -280,7 +280,7 @@ impl<'a> NodeView<'a> {
     fn hides(&self, name: &str) -> bool {
         let codecs = &self.system.codecs;
         let is_own = || codecs.for_key(name).is_some() && Scope::of_key(codecs, name).is_none();
-        self.system.config.http.protect_values && name != OTHERS && !is_own()
+        self.system.config.http.protect_values && ![OTHERS, crate::config::JSON_PREFIX].contains(&name) && !is_own()
     }
 
     /// Returns the counters of DNS lookups for seeds.
