@@ -115,6 +115,8 @@ async fn start(runtime: &RuntimeFile) -> (Fleet, Client) {
         config.rings[0].heartbeat_timeout = Duration::from_secs(60);
         config.memberlist.suspicion_mult = Some(30);
         config.memberlist.encryption_keys = vec![Secret::from(KEYS[0])];
+        // Gives the verdict a notice.
+        config.memberlist.gossip_verify_incoming = false;
         config.memberlist.message_history_buffer_bytes = "16MiB".parse().unwrap();
         config.http.listen = format!("127.0.0.1:{}", numbers[number - 1]);
         config.http.drills_enabled = true;
