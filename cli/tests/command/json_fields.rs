@@ -278,6 +278,9 @@ async fn guided_migration(client: &mut Client) {
         .await;
     let refused = client.call("POST /api/v1/migration/forget", "", Some(json!({ "node": "node-2" }))).await;
     assert!(refused.to_string().contains("node-2 is still a gossip member"), "{refused}");
+    let gates = json!({ "gates": { "parity": "a test" } });
+    let refused = client.call("POST /api/v1/migration/override", "", Some(gates)).await;
+    assert!(refused.to_string().contains("no flip by the runtime file waits"), "{refused}");
     client.once(&["annulus migrate abort"]).await;
 }
 

@@ -293,6 +293,7 @@ impl MultiCore {
             }
             Input::Unmirrored { store, keys } => self.record_unmirrored(store, keys),
             Input::LacksAtomicDelete(side) => shared.lacks_atomic_delete[side.index()] = true,
+            Input::Disks(objection) => shared.disk_objection = objection,
             Input::Arrival(arrival) => self.arrival = arrival,
             Input::Shutdown { drain } => self.shutdown(now, drain),
         }

@@ -59,6 +59,9 @@ impl Facts<'_> {
         match self.shared.durable.primary {
             Side::A => {
                 gates.retain(|gate| gate.objection.as_ref().is_some_and(require_parity_waits));
+                let has_values = self.sweep.findings().is_some_and(|findings| findings.has_values);
+                let lacks_disk = self.shared.disk_objection.clone().filter(|_| has_values);
+                gates.extend(lacks_disk.map(|objection| Gate::new(DISKS, Err(objection))));
                 gates
             }
             Side::B => self.file_rollback_blockers(gates, now),

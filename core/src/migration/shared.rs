@@ -26,6 +26,7 @@ use super::model::config::MultiConfig;
 use super::model::config::side::Side;
 use super::model::event::MigrationEvent;
 use super::model::message::Output;
+use super::model::objection::Objection;
 use super::model::queued::Deletion;
 use super::model::record::Permit;
 use super::model::view::{Phase, View};
@@ -47,6 +48,8 @@ pub(crate) struct Shared {
     pub(super) unstorable: [BTreeMap<Arc<str>, String>; 2],
     /// For each side, whether it refuses every conditional delete.
     pub(super) lacks_atomic_delete: [bool; 2],
+    /// The objection of the gate `disks` to a flip of values.
+    pub(super) disk_objection: Option<Objection>,
     /// The actions for the actor, in order.
     pub(super) effects: VecDeque<Output>,
     /// The new primary, while a flip is copying the known values to it. Values seen in the meantime are sent there too.
@@ -102,6 +105,7 @@ impl Shared {
             batches: Batches::default(),
             unstorable: Default::default(),
             lacks_atomic_delete: [false; 2],
+            disk_objection: None,
             effects: VecDeque::new(),
             carry_over_to: None,
             restoring: false,

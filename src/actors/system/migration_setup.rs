@@ -78,6 +78,7 @@ pub(super) fn start_mirror(
         tombstone_ttl: config.memberlist.left_ingesters_timeout,
         require_parity: config.migration.require_parity,
         observer: config.node.observer,
+        needs_disk: config.memberlist.durable && !config.is_development() && !config.node.observer,
         teardown: config.migration.teardown,
         rings: config.rings.iter().map(|ring| (config.kv.full_key(&ring.key), options(ring))).collect_map(),
         heartbeat_timeout,

@@ -8,7 +8,7 @@ use annulus::migration::Stage;
 use annulus::node::GuideOrder;
 use annulus::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Versioned};
 use annulus::testing::{Cluster, MemoryBackend};
-use annulus::{Config, Node};
+use annulus::{Config, Node, NodeBuilder};
 use annulus_testkit::cluster::runtime_file::{FLIPPED, MIRROR, RuntimeFile, WIRED};
 
 const PREFIX: &str = "rates/";
@@ -24,6 +24,14 @@ struct Fleet {
 
 impl Fleet {
     fn start(old: impl Backend, configure: impl Fn(usize, &mut Config) + 'static) -> Self {
+        Self::start_with(old, configure, |node| node)
+    }
+
+    fn start_with(
+        old: impl Backend,
+        configure: impl Fn(usize, &mut Config) + 'static,
+        build: fn(NodeBuilder) -> NodeBuilder,
+    ) -> Self {
         let file = RuntimeFile::new(WIRED);
         let path = file.path();
         let cluster = Cluster::builder(3)
@@ -34,7 +42,7 @@ impl Fleet {
                 config.runtime_config.period = Duration::from_secs(1);
                 configure(number, config);
             })
-            .build_with(|_, node| node.values::<LwwMap<u32>>(PREFIX))
+            .build_with(move |_, node| build(node).values::<LwwMap<u32>>(PREFIX))
             .start();
 
         let fleet = Self { cluster, file };
@@ -222,6 +230,27 @@ fn a_flip_that_never_happened_is_not_resumed_from_the_disk() {
     fleet.restart(2);
     assert!(fleet.all_read("old"));
     assert_eq!(fleet.read(2), Some(1));
+}
+
+#[test]
+fn a_flip_waits_if_it_would_make_writes_fail_for_lack_of_a_disk() {
+    let start = |durable| {
+        let configure = move |_, config: &mut Config| {
+            config.memberlist.encryption_keys = vec!["MDEyMzQ1Njc4OWFiY2RlZg==".into()];
+            config.memberlist.durable = durable;
+        };
+        Fleet::start_with(MemoryBackend::default(), configure, NodeBuilder::like_production)
+    };
+    let fleet = start(true);
+    fleet.file.write(FLIPPED);
+    fleet.cluster.advance(3 * MINUTE);
+    let problem = fleet.blocked_problem().unwrap();
+    assert!(problem.contains("node.data_dir") && problem.contains("'disks=REASON'"), "{problem}");
+    fleet.write(2);
+
+    let fleet = start(false);
+    fleet.flip();
+    fleet.write(2);
 }
 
 /// A backend with the default `delete_if`.

@@ -148,7 +148,7 @@ gates! {
         "Start the node, and check its `migration.enabled` and its stores", overridable: false;
     READY = "ready", Coordinator, &[Mirror, Backfill, Flip, Soak, Seal, Finish],
         "`/ready` reports that the node is ready", "Run `annulus problems`";
-    DISKS = "disks", Coordinator, &[Flip, Seal],
+    DISKS = "disks", Coordinator, &[Flip, RequireParity, Seal],
         "Values in gossip will have a disk, or `memberlist.durable` is `false`",
         "[Give the nodes a `node.data_dir`](durability.md#without-a-disk)";
     "islands", Ring(RingGates::islands), &[Mirror, Backfill, Flip, Seal],

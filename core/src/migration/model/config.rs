@@ -68,6 +68,8 @@ pub struct MultiConfig {
     /// Whether the node only observes the fleet's migration. The multi store then requests no write, and the mirror
     /// setting states whether the fleet is expected to mirror. The caller must submit no operation. Default: false.
     pub observer: bool,
+    /// Whether the node refuses writes to gossip while no member has a disk. Default: false.
+    pub needs_disk: bool,
     /// Whether the old store is being retired. Default: false.
     pub teardown: bool,
     /// Whether the backfill reads each key back and compares it before counting it as copied. Default: true.
@@ -111,6 +113,7 @@ impl Default for MultiConfig {
             rings: BTreeMap::new(),
             heartbeat_timeout: Duration::from_secs(60),
             observer: false,
+            needs_disk: false,
             teardown: false,
             verify_backfill: true,
             tombstone_ttl: Duration::from_secs(300),

@@ -8,6 +8,7 @@ use super::config::RuntimeMulti;
 use super::config::side::Side;
 use super::corrections::Corrections;
 use super::event::MigrationEvent;
+use super::objection::Objection;
 use super::order::{Removal, Retraction};
 use super::peers::Peer;
 use super::record::RecordUpdate;
@@ -196,6 +197,8 @@ pub enum Input {
     RestoreRequested,
     /// The store on this side refuses every conditional delete.
     LacksAtomicDelete(Side),
+    /// The objection of the gate `disks` to a flip of values, if there is one.
+    Disks(Option<Objection>),
     /// An operator resolved a difference between the stores.
     Resolved,
     /// The live gossip members, including this node.

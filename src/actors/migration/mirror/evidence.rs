@@ -8,6 +8,7 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use annulus_core::kv::beacons::BEACONS_KEY;
 use annulus_core::kv::gossip::durability::Primary;
 use annulus_core::kv::{StoreError, StoreKind};
+use annulus_core::migration::data_loss::DiskCheck;
 use annulus_core::migration::procedures::Host as _;
 use annulus_core::migration::{Input, Peer, Side, TableKey, lacks_atomic_delete};
 use annulus_core::swim::Mirroring;
@@ -27,6 +28,16 @@ impl Mirror {
     pub(super) fn update_members(&mut self, ctx: &mut Context<Self>) {
         let Some(members) = self.shared.members.as_ref().map(|members| members.load_full()) else { return };
         if self.members.replace(members.clone()).is_none_or(|before| !Arc::ptr_eq(&before, &members)) {
+            if self.shared.config.needs_disk {
+                let check = DiskCheck {
+                    members: &members.list,
+                    from: self.shared.config.primary,
+                    to: self.shared.config.secondary,
+                    has_flipped: false,
+                    is_development: false,
+                };
+                self.input(Input::Disks(check.objection()), ctx);
+            }
             self.input(Input::Members(Peer::live(&members.list)), ctx);
         }
     }
