@@ -260,8 +260,9 @@ pub trait Backend: Send + Sync + 'static {
     /// version, more than one may return `true`.
     ///
     /// This must be one atomic step on the server, or it loses a write that arrives between the check and the delete.
-    /// Only a migration calls it. The default returns a [`Refusal`], which closes the migration's gate `deletes`. A node
-    /// with two stores detects that at startup, by calling this method for a key that does not exist.
+    /// Migrations need it, and so does `Store::replace` without a value. The default returns a [`Refusal`], which closes
+    /// a migration's gate `deletes`. A node with two stores detects that at startup, by calling this method for a key
+    /// that does not exist.
     fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
         let _ = (key, version);
         let refusal: BackendError = Refusal(NO_ATOMIC_DELETE.to_owned()).into();

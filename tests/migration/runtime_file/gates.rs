@@ -155,6 +155,22 @@ fn the_mirror_stays_on_until_the_slowest_node_has_flipped() {
 }
 
 #[test]
+fn a_node_that_restarts_mirrors_until_the_flip_that_also_ends_mirroring() {
+    let mut fleet = Fleet::start(MemoryBackend::default(), |_, config| config.runtime_config.period = 60 * MINUTE);
+    fleet.file.write(MIRROR);
+    fleet.cluster.nodes().for_each(Node::reload);
+    fleet.cluster.advance(2 * MINUTE);
+
+    fleet.file.write(WITHOUT_MIRROR);
+    fleet.restart(2);
+    assert!(fleet.cluster.node(2).migration().unwrap().mirror_enabled);
+
+    fleet.cluster.nodes().for_each(Node::reload);
+    fleet.stop_mirroring();
+    assert!(fleet.all_read("memberlist"));
+}
+
+#[test]
 fn a_flip_back_waits_while_values_differ_until_it_is_overridden() {
     let old = MemoryBackend::default();
     let mut fleet = Fleet::start(old.clone(), |_, _| {});

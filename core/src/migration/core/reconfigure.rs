@@ -28,11 +28,15 @@ impl MultiCore {
             }
         };
         if let Some(on) = runtime.mirror_enabled {
-            let changes = on != self.shared.durable.mirror;
-            let must_wait = changes && !on && wanted.is_some_and(|side| self.flips_need_mirror(side, now));
-            self.shared.durable.is_mirror_ending = must_wait;
-            if changes && !must_wait {
-                self.switch_mirror(on, now);
+            let shared = &self.shared;
+            let is_held = shared.durable.waiting && fleet_reads.is_some_and(|side| wanted == Some(side.other()));
+            // A node that starts before a pending flip must mirror like its peers, or it closes their gates.
+            let joins_mirror = is_held && shared.durable.record.known.is_current(now);
+            let keeps_mirror = !on && shared.durable.mirror && wanted.is_some_and(|side| self.flips_need_mirror(side, now));
+            let mirrors = on || joins_mirror || keeps_mirror;
+            self.shared.durable.is_mirror_ending = mirrors && !on;
+            if mirrors != self.shared.durable.mirror {
+                self.switch_mirror(mirrors, now);
             }
         }
 
