@@ -27,8 +27,11 @@ fn a_blocked_flip_proceeds_once_all_its_gates_are_overridden() {
 
     file.write("multi_kv_config: { primary: memberlist }\n");
     let status = ["migrate", "status", "--output", "json"];
-    agent.eventually(&status, |status| status["pending_flip"].is_object());
-    assert!(refusal("mirror=a test").contains("the flip still waits for backfill, parity"));
+    agent.eventually(&status, |status| {
+        let mut gates = status["gates"].as_array().unwrap().iter();
+        status["pending_flip"].is_object() && gates.any(|gate| gate["name"] == "members" && gate["open"] == true)
+    });
+    assert!(refusal("mirror=a test").contains("the flip still waits for backfill, parity\n"));
 
     agent.text(&["migrate", "override", "backfill=a test", "parity=a test"]);
     agent.eventually(&status, |status| status["primary"] == "memberlist");

@@ -322,7 +322,7 @@ fn migration_step_manifests_match_the_guide() {
 
         // A migration driven by the runtime file uses the same settings, except that it omits `migration.enabled`.
         let mut wired = guided;
-        assert_eq!(wired["migration"].as_object_mut().unwrap().remove("enabled"), Some(json!(true)));
+        assert_eq!(wired.as_object_mut().unwrap().remove("migration"), Some(json!({ "enabled": true })));
         assert_eq!(settings("1-wire", "store.yaml"), wired);
         assert_eq!(settings("1-wire", "runtime.yaml"), json!({ "multi_kv_config": {} }));
         assert_eq!(&settings("1-wire", "runtime.yaml"), block(&guide, "Runtime file"));
@@ -346,7 +346,6 @@ fn migration_step_manifests_match_the_guide() {
         // Step 4 leaves one store and removes the migration settings. The runtime file stays.
         wired["kv"] = block(&guide, "Remove the old store")["kv"].clone();
         wired["memberlist"].as_object_mut().unwrap().remove("ready_without_seeds");
-        wired.as_object_mut().unwrap().remove("migration");
         assert_eq!(settings("4-tear-down", "store.yaml"), wired);
         let sets = ["StatefulSet annulus-zone-a", "StatefulSet annulus-zone-b", "StatefulSet annulus-zone-c"];
         let without_credentials = [&sets[..], &["store.yaml"]].concat();

@@ -10,4 +10,4 @@ memberlist:
   durable: true
   join_members: ["dns+annulus-gossip:7946"]
 runtime_config: { file: [/etc/annulus/runtime.yaml] }
-migration: { require_parity: true, enabled: true }
+migration: { enabled: true }

@@ -10,4 +10,3 @@ memberlist:
   durable: true
   join_members: ["dns+annulus-gossip:7946"]
 runtime_config: { file: [/etc/annulus/runtime.yaml] }
-migration: { require_parity: true }  # flip only while the gates are open
