@@ -32,7 +32,8 @@ impl MultiCore {
             let is_held = shared.durable.waiting && fleet_reads.is_some_and(|side| wanted == Some(side.other()));
             // A node that starts before a pending flip must mirror like its peers, or it closes their gates.
             let joins_mirror = is_held && shared.durable.record.known.is_current(now);
-            let keeps_mirror = !on && shared.durable.mirror && wanted.is_some_and(|side| self.flips_need_mirror(side, now));
+            let keeps_mirror =
+                !on && shared.durable.mirror && wanted.is_some_and(|side| self.flips_need_mirror(side, now));
             let mirrors = on || joins_mirror || keeps_mirror;
             self.shared.durable.is_mirror_ending = mirrors && !on;
             if mirrors != self.shared.durable.mirror {

@@ -81,7 +81,8 @@ impl Startup {
     /// Evaluates the responses so far. Call this whenever all requests have ended.
     pub(crate) fn evaluate(&mut self, shared: &mut Shared, runtime: RuntimeMulti, now: Now) -> Outcome {
         let named = runtime.primary.and_then(|store| shared.config.side_of(store));
-        let recorded = recorded_side(shared, named);
+        let mirrors = runtime.mirror_enabled.unwrap_or(shared.durable.mirror);
+        let recorded = recorded_side(shared, named, mirrors);
         if let Some(side) = recorded.filter(|_| shared.durable.record.known.is_current(now)) {
             return Outcome::Reads(side);
         }
@@ -97,7 +98,6 @@ impl Startup {
             return Outcome::Continues;
         }
 
-        let mirrors = runtime.mirror_enabled.unwrap_or(shared.durable.mirror);
         Outcome::Reads(self.only_side_with_heartbeats().or(recorded).unwrap_or_else(|| self.side_with_data(mirrors)))
     }
 
@@ -133,12 +133,19 @@ impl Startup {
     }
 }
 
-/// Returns the store that the record shows in use. While the fleet is split, that is the store that the file names.
-fn recorded_side(shared: &Shared, named: Option<Side>) -> Option<Side> {
+/// Returns the store that the record shows in use.
+///
+/// While the fleet is split, that is the store that the file names. If it names none, a node that mirrors stays where it
+/// was, because the flipped nodes may be canaries with a file of their own. Any other node follows the latest report.
+fn recorded_side(shared: &Shared, named: Option<Side>, mirrors: bool) -> Option<Side> {
     let record = &shared.durable.record;
     let latest = shared.config.side_of(record.known.latest_primary()?)?;
-    let is_unanimous = record.shows_all_reading(shared.config.name(latest));
-    Some(named.filter(|_| !is_unanimous).unwrap_or(latest))
+    if record.shows_all_reading(shared.config.name(latest)) {
+        return Some(latest);
+    }
+
+    let own = record.known.nodes.get(&shared.config.own).and_then(|report| shared.config.side_of(report.primary));
+    Some(named.unwrap_or(if mirrors { own.unwrap_or(Side::A) } else { latest }))
 }
 
 fn has_heartbeats(shared: &Shared, ring: &Value, now: Now) -> bool {
