@@ -9,7 +9,7 @@ use http::{HeaderName, HeaderValue};
 use super::forward::hops;
 use super::refusal::Refusal;
 use crate::actors::ring::watcher::route_counts::RouteOutcome;
-use crate::config::Config;
+use crate::actors::sharding::registry::Registry;
 use crate::node::RingHandle;
 
 const TARGET_HEADER: HeaderName = HeaderName::from_static("x-annulus-target");
@@ -74,7 +74,8 @@ struct RingHashes {
 }
 
 impl RingHashes {
-    fn new(config: &Config, key: &str) -> Self {
+    fn new(node: &Registry, key: &str) -> Self {
+        let config = &node.config;
         let in_store = key_hash(format!("{}{key}", config.kv.root));
         Self { in_store, in_gossip: config.runs_gossip().then(|| key_hash(key)) }
     }
@@ -97,10 +98,10 @@ impl Targets {
     pub(super) fn new(ring: &RingHandle) -> Self {
         let (registry, shared) = ring.sharding();
         let config = &*registry.config;
-        let all_rings = config.rings.iter().map(|one| RingHashes::new(config, &config.kv.full_key(&one.key)));
+        let all_rings = config.rings.iter().map(|one| RingHashes::new(registry, &config.kv.full_key(&one.key)));
         Self {
             ring: ring.clone(),
-            hashes: RingHashes::new(config, &shared.key),
+            hashes: RingHashes::new(registry, &shared.key),
             all_rings: all_rings.collect(),
             own_id: key_hash(&config.node.id),
         }
