@@ -88,6 +88,8 @@ async fn a_foreign_cluster_on_a_reused_address_changes_nothing() {
         let mut config = config(usize::from(number));
         config.memberlist.cluster_label = label.into();
         config.memberlist.join_members = join;
+        // Equal ids derive equal tokens, so the count tells the clusters' instances apart.
+        config.rings[0].num_tokens = if label == "blue" { 8 } else { 9 };
         let transport = Arc::new(network.endpoint(addr(at)));
         Node::builder(config).transport(transport).start().await.unwrap()
     };

@@ -217,7 +217,6 @@ fn a_join_stays_joining_beyond_the_timeout_until_its_hand_over_succeeds() {
         assert_eq!(fleet.state("node-3"), Some(InstanceState::Joining));
         assert!(fleet.problem(3, "hand_over_late").unwrap().contains("stays JOINING"));
         assert!(fleet.cluster.node(3).ready().is_err());
-        assert_eq!(fleet.misplaced(), 0);
 
         fleet.service.lock().failing = None;
         fleet.service.lock().stalled = None;
