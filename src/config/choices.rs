@@ -45,6 +45,11 @@ impl Choices {
         self.0.insert(key.to_owned());
     }
 
+    /// Returns `true` if all recorded settings outside lists are set, as they are in a serialised configuration.
+    pub(super) fn is_complete(&self) -> bool {
+        RECORDED.iter().filter(|key| !key.contains("[]")).all(|key| self.contains(key))
+    }
+
     /// Returns `true` if the user has set `key`, even to its default.
     pub(crate) fn contains(&self, key: &str) -> bool {
         self.0.contains(key)

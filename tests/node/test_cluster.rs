@@ -215,7 +215,9 @@ fn hits(cluster: &Cluster, number: usize) -> i128 {
 
 #[test]
 fn counter_keeps_increments_of_a_node_that_restarts_without_its_seeds() {
-    let mut cluster = Cluster::builder(3).build_with(|_, builder| builder.values::<Counter>("hits/")).start();
+    let builder = Cluster::builder(3)
+        .configure(|_, config| config.memberlist.ready_without_seeds = annulus::config::ReadyWithoutSeeds::Always);
+    let mut cluster = builder.build_with(|_, builder| builder.values::<Counter>("hits/")).start();
     increment(&cluster, 2, 10);
     cluster.until("the increment has spread", || hits(&cluster, 0) == 10);
 

@@ -183,7 +183,8 @@ async fn an_export_fails_if_the_node_may_lack_keys() {
     let small = member(&network, 3, |config| config.memberlist.max_keys = 2, with_types).await;
     small.run("kv export --partial", 1, &["cannot catch up", "max_keys"]);
     let alone = member(&MemoryNetwork::new(), 2, |_| {}, with_types).await;
-    alone.node.store().list("").await.unwrap();
+    alone.node.joined().await.unwrap();
+    assert!(alone.node.store().list("").await.is_err());
     alone.run("kv export", 1, &["none of its seeds"]);
 
     let backend = MemoryBackend::default();

@@ -118,6 +118,14 @@ fn a_printed_configuration_leaves_the_setting_at_its_default() {
     assert!(printed.contains("\n  # durable: true  # default\n"), "{printed}");
 }
 
+#[test]
+fn a_serialised_configuration_without_a_data_dir_is_valid_when_it_is_loaded_again() {
+    let config = Config::builder("a").bind([127, 0, 0, 1].into(), 0).build().unwrap();
+    let loaded = annulus::config::nested(serde_json::to_value(&config).unwrap()).unwrap();
+    loaded.validate().unwrap();
+    assert!(loaded.memberlist.durable);
+}
+
 /// Returns two nodes with values, of which node 1 has restarted empty and cannot reach its seed.
 fn with_isolated_node(readiness: ReadyWithoutSeeds) -> Cluster {
     let builder = Cluster::builder(2).configure(move |number, config| {
