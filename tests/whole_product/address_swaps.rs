@@ -302,9 +302,10 @@ impl Neighbours {
         }
     }
 
+    /// Returns the names of a node's entries, or none while the node does not serve values.
     fn entries(&self, node: &Node) -> Vec<String> {
         let store = values(node);
-        let read = self.network.run(async { tokio::time::timeout(Duration::ZERO, store.get(KEY)).await });
+        let read = self.network.run(async { tokio::time::timeout(Duration::from_millis(1), store.get(KEY)).await });
         let map = read.ok().and_then(Result::ok).flatten().unwrap_or_default();
         map.iter().map(|(name, _)| name.to_string()).collect()
     }
@@ -343,11 +344,14 @@ impl Neighbours {
     /// Waits until both clusters are whole, and then until they agree on their values, including a new entry.
     fn settle(&self, entry: &str) -> Result<()> {
         self.wait_for(|identity, node| self.check_whole(identity, node))?;
-        self.write(entry);
         self.wait_for(|identity, node| {
             let entries = self.entries(node);
+            if !entries.iter().any(|name| name.ends_with(entry)) {
+                self.write(entry);
+                bail!("the entry {entry} is not among {entries:?}");
+            }
             let first = self.network.node(self.running[&Identity { number: 0, ..identity }]);
-            ensure!(entries.iter().any(|name| name.ends_with(entry)) && entries == self.entries(first), "{entries:?}");
+            ensure!(entries == self.entries(first), "{entries:?}");
             Ok(())
         })
     }
