@@ -83,8 +83,9 @@ impl RingGates {
     /// all sides still write heartbeats there. An instance with fresh heartbeats that is missing from this node's
     /// member list must be on another side. Even one such instance would miss the leader's decisions.
     pub(super) fn islands(&mut self, observation: &RingObservation<'_>, now: Now) -> Option<Objection> {
-        let beating =
-            observation.ring.heartbeats().filter(|(_, beat)| beat.fresh && age(beat.timestamp, now) <= self.overdue);
+        // Lookups skip an instance from the failure of its member until its next heartbeat. It still counts here.
+        let plausible = observation.ring.heartbeats().filter(|(_, beat)| beat.fresh || !beat.dated_ahead);
+        let beating = plausible.filter(|(_, beat)| age(beat.timestamp, now) <= self.overdue);
         let instances: Vec<(&str, &str)> = beating.map(|(one, _)| (&*one.id, &*one.addr)).collect();
         let peers = Peer::live(observation.members);
         // The `members` gate reports ambiguous matches.
