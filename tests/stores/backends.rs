@@ -161,6 +161,15 @@ impl Backend for Faulty {
         })
     }
 
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        Box::pin(async move {
+            self.enter().await;
+            let mut values = self.values.lock();
+            let matches = values.get(key).is_some_and(|stored| stored.version == version);
+            Ok(matches && values.remove(key).is_some())
+        })
+    }
+
     fn watch<'a>(&'a self, prefix: &'a str) -> BackendFuture<'a, Option<Notifications>> {
         let notifications = match self.fault() {
             Fault::SilentWatch => Some(stream::pending().boxed()),
@@ -247,7 +256,7 @@ fn a_node_checks_the_keys_and_results_of_a_bulk_read() {
     }
 }
 
-/// A backend whose `delete_if` ignores the version. [`Faulty`] has the default implementation.
+/// A backend whose `delete_if` ignores the version.
 struct AlwaysDeletes(MemoryBackend);
 
 impl Backend for AlwaysDeletes {

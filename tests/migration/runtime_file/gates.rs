@@ -7,7 +7,7 @@ use annulus::kv::LwwMap;
 use annulus::migration::Stage;
 use annulus::node::GuideOrder;
 use annulus::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Versioned};
-use annulus::testing::{Cluster, MemoryBackend};
+use annulus::testing::{Cluster, MemoryBackend, check_backend};
 use annulus::{Config, Node, NodeBuilder};
 use annulus_testkit::cluster::runtime_file::{FLIPPED, MIRROR, RuntimeFile, WIRED};
 
@@ -292,6 +292,12 @@ impl Backend for WithoutDeleteIf {
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
         self.0.delete(key)
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backend_without_an_atomic_delete_still_conforms() {
+    let store = MemoryBackend::default();
+    check_backend(WithoutDeleteIf(store.clone()), WithoutDeleteIf(store)).await.unwrap();
 }
 
 #[test]
