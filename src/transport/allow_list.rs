@@ -6,28 +6,31 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
-use annulus_core::swim::Networks;
 use tokio::time::Instant;
 
 use super::counters::{Counters, add};
 use super::{BoxFuture, InboundPacket, MemberAddresses, ReportOutsider, Stream, TcpCounterValues, Transport};
 
+/// Returns whether an address is in the allowed networks.
+type InNetworks = Box<dyn Fn(IpAddr) -> bool + Send + Sync>;
+
 /// The addresses that a node may gossip with.
 pub(crate) struct AllowList {
-    networks: Networks,
+    /// `None` allows all networks.
+    networks: Option<InNetworks>,
     /// Whether the node lacks the protection that it needs to contact other hosts.
     stays_on_loopback: bool,
     report: OnceLock<ReportOutsider>,
 }
 
 impl AllowList {
-    pub(crate) fn new(networks: Networks, stays_on_loopback: bool) -> Arc<Self> {
+    pub(crate) fn new(networks: Option<InNetworks>, stays_on_loopback: bool) -> Arc<Self> {
         Arc::new(Self { networks, stays_on_loopback, report: OnceLock::new() })
     }
 
     /// Returns `transport`, restricted to this list.
     pub(crate) fn apply(self: Arc<Self>, transport: Arc<dyn Transport>) -> Arc<dyn Transport> {
-        if self.networks.is_empty() && !self.stays_on_loopback {
+        if self.networks.is_none() && !self.stays_on_loopback {
             return transport;
         }
         Arc::new(Restricted { inner: transport, allowed: self })
@@ -42,8 +45,12 @@ impl AllowList {
         is_admitted
     }
 
+    fn is_in_networks(&self, ip: IpAddr) -> bool {
+        self.networks.as_ref().is_none_or(|contains| contains(ip))
+    }
+
     fn admits(&self, from: IpAddr) -> bool {
-        let is_admitted = self.networks.allows(from);
+        let is_admitted = self.is_in_networks(from);
         if !is_admitted && let Some(report) = self.report.get() {
             report(from);
         }
@@ -51,7 +58,7 @@ impl AllowList {
     }
 
     fn check_destination(&self, to: SocketAddr) -> io::Result<()> {
-        let reason = if !self.networks.allows(to.ip()) {
+        let reason = if !self.is_in_networks(to.ip()) {
             "not contacted, because it is outside memberlist.cidrs_allowed"
         } else if self.stays_on_loopback && !to.ip().to_canonical().is_loopback() {
             "not contacted, because gossip beyond loopback needs memberlist.encryption_keys, or a cluster_label with \
@@ -80,7 +87,7 @@ impl Transport for Restricted {
     }
 
     fn recv_packets<'a>(&'a self, into: &'a mut Vec<InboundPacket>, max: usize) -> BoxFuture<'a, io::Result<()>> {
-        if self.allowed.networks.is_empty() {
+        if self.allowed.networks.is_none() {
             return self.inner.recv_packets(into, max);
         }
         Box::pin(async move {

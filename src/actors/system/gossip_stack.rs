@@ -66,7 +66,11 @@ pub(super) fn bind(
     tls: Option<&GossipTlsSetup>,
 ) -> Result<Arc<dyn Transport>, StartError> {
     let stays_on_loopback = !config.may_gossip_beyond_loopback() && !config.has_simulated_network;
-    let allowed = AllowList::new(allowed_networks(config)?, stays_on_loopback);
+    let networks = allowed_networks(config)?;
+    let allowed = match networks.is_empty() {
+        true => AllowList::new(None, stays_on_loopback),
+        false => AllowList::new(Some(Box::new(move |ip| networks.allows(ip))), stays_on_loopback),
+    };
     let transport = bind_unrestricted(config, custom, tls, &allowed)?;
     Ok(allowed.apply(transport))
 }
