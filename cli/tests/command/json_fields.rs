@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use annulus::config::{PartitionRingConfig, Secret};
+use annulus::config::{PartitionRingConfig, Secret, TokenStrategy};
 use annulus::kv::StoreKind;
 use annulus::sharding::{LeaseStore, OwnedShard, Sharding};
 use annulus::testing::MemoryBackend;
@@ -113,6 +113,8 @@ async fn start(runtime: &RuntimeFile) -> (Fleet, Client) {
         config.migration.shadow_lookups = 1.0;
         config.migration.steady_for = Duration::from_secs(1);
         config.rings[0].heartbeat_timeout = Duration::from_secs(60);
+        // Gives the plan of a migration a ring whose tokens a restart would change.
+        config.rings[0].token_generation_strategy = TokenStrategy::Balanced;
         config.memberlist.suspicion_mult = Some(30);
         config.memberlist.encryption_keys = vec![Secret::from(KEYS[0])];
         // Gives the verdict a notice.

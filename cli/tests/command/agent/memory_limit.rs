@@ -3,10 +3,12 @@
 use std::process::Command;
 
 use annulus_testkit::cluster::agent::Agent;
+use annulus_testkit::cluster::fleet::WAIT_TIMEOUT;
+use annulus_testkit::wait_until;
 
 const CONFIG: &str = "
 node: { id: only }
-memberlist: { bind_addr: [127.0.0.1], bind_port: 0 }
+memberlist: { bind_addr: [127.0.0.1], bind_port: 0, obsolete_entries_timeout: 1s }
 http: { listen: '127.0.0.1:0' }
 ";
 
@@ -21,7 +23,7 @@ fn limit_memory(agent: &Agent) {
 }
 
 #[tokio::test]
-async fn writes_are_refused_before_the_limit_and_smaller_values_make_room() {
+async fn writes_are_refused_before_the_limit_and_deletes_make_room() {
     if Command::new("prlimit").arg("--version").output().is_err() {
         return annulus_testkit::skip_or_fail("prlimit");
     }
@@ -42,9 +44,11 @@ async fn writes_are_refused_before_the_limit_and_smaller_values_make_room() {
     assert_eq!(agent.get(&path(0)).await.0, 200);
     assert_eq!(agent.get("/api/v1/export?prefix=annulus/kv/0").await.0, 200, "a backup is still possible");
 
-    assert_eq!(agent.request("DELETE", &path(0), "").await.0 / 100, 2);
-    for number in 1..6 {
-        assert_eq!(agent.request("PUT", &path(number), r#"{"text": ""}"#).await.0, 200);
+    assert_eq!(agent.request("PUT", &path(0), &body).await.0, 200, "a value may keep its size");
+
+    for number in 0..5 {
+        assert_eq!(agent.request("DELETE", &path(number), "").await.0, 200);
     }
-    assert_eq!(agent.request("PUT", &path(written), &body).await.0, 200);
+    let has_room = wait_until(WAIT_TIMEOUT, async || agent.request("PUT", &path(written), &body).await.0 == 200).await;
+    assert!(has_room, "the deleted keys' room has not returned");
 }
