@@ -27,8 +27,8 @@
 //!
 //! - Two nodes may briefly see different rings, and then two instances serve the same key. [Ownership is not a
 //!   lock](crate::embedding#ownership-is-not-a-lock).
-//! - A request is forwarded at most twice, so it cannot loop. After that, a node that does not own its key responds
-//!   with 503.
+//! - A request cannot loop. After two hops, a node that does not own its key waits up to two seconds for news of the
+//!   ring, as when the owner has just begun to leave. It then forwards the request a last time, or responds with 503.
 //! - If an owner does not respond, the next owner is tried, provided that the request was never sent, or that its
 //!   method is idempotent (RFC 9110 §9.2.2) and its body is at most 64 KiB. Other requests fail with 502.
 //! - For a request that is served locally, the layer allocates only its boxed future. It also increments one metric
@@ -103,7 +103,7 @@ use hyper::body::Body;
 use tower_layer::Layer;
 use tower_service::Service;
 
-use self::forward::{ForwardedBody, Forwarder, conclude, erase, hops};
+use self::forward::{Forwarded, ForwardedBody, Forwarder, conclude, erase, hops};
 use self::refusal::{Refusal, is_grpc};
 pub use self::shards::{ShardLayer, ShardRouted};
 #[cfg(feature = "routing-tls")]
@@ -113,8 +113,11 @@ use crate::connector::BoxError;
 use crate::node::RingHandle;
 use crate::sharding::Peer;
 
-/// Maximum number of times that a request is forwarded.
+/// Maximum number of times that a request is forwarded without a change of the ring.
 const MAX_HOPS: u32 = 2;
+
+/// The longest wait for that change. It covers gossip, and a watch of Consul at its default rate.
+const MAX_DISPUTE: Duration = Duration::from_secs(2);
 
 /// A layer that forwards each request to an owner of its key.
 ///
@@ -138,6 +141,8 @@ struct Router {
 enum Destination {
     /// The owners, in the order in which to try them.
     Owners(Vec<Peer>),
+    /// The request has used up its hops, so this node's view of the owners is probably outdated.
+    Disputed { key: u32, owners: Vec<Peer> },
     Refused(Refusal),
 }
 
@@ -233,6 +238,16 @@ impl Router {
     }
 
     fn remote_destination(&self, key: u32, head: &Parts) -> Option<Destination> {
+        let owners = self.remote_owners(key)?;
+        Some(match hops(head) {
+            MAX_HOPS => Destination::Disputed { key, owners },
+            hops if hops > MAX_HOPS => Destination::Refused(too_many_hops()),
+            _ => Destination::Owners(owners),
+        })
+    }
+
+    /// Returns the instances that may serve a key, or `None` if this instance is one of them.
+    fn remote_owners(&self, key: u32) -> Option<Vec<Peer>> {
         let ring = self.ring.current();
         let own = self.ring.own_id();
         let operation = self.operation;
@@ -249,31 +264,43 @@ impl Router {
         if own.is_some_and(|own| owners().any(|owner| *owner.id == *own)) {
             return None;
         }
-        if hops(head) >= MAX_HOPS {
-            self.ring.routed(RouteOutcome::TooManyHops);
-            let reason = "request forwarded too often: nodes disagree about the ring";
-            return Some(Destination::Refused(Refusal::unavailable(reason)));
-        }
-        let peers: Vec<_> = owners().map(|owner| Peer::new(owner.id.clone(), owner.addr.clone())).collect();
-        if peers.is_empty() {
+        Some(owners().map(|owner| Peer::new(owner.id.clone(), owner.addr.clone())).collect())
+    }
+
+    /// Waits until a key has other owners than `outdated`, and returns them. This instance is reached at its address.
+    async fn new_owners(&self, key: u32, outdated: &[Peer]) -> Result<Vec<Peer>, Refusal> {
+        let changed = self.ring.wait_until(|_| self.remote_owners(key).as_deref() != Some(outdated));
+        let Ok(Ok(())) = tokio::time::timeout(MAX_DISPUTE, changed).await else { return Err(too_many_hops()) };
+        Ok(self.remote_owners(key).unwrap_or_else(|| {
+            let ring = self.ring.snapshot();
+            let own = self.ring.own_id().and_then(|id| ring.instance(id));
+            own.map(|own| Peer::new(own.id.clone(), own.addr.clone())).into_iter().collect()
+        }))
+    }
+
+    async fn forward(&self, destination: Destination, head: Parts, body: ForwardedBody) -> Forwarded {
+        let owners = match destination {
+            Destination::Owners(owners) => owners,
+            Destination::Disputed { key, owners } => self.new_owners(key, &owners).await?,
+            Destination::Refused(refusal) => return Err(refusal),
+        };
+        if owners.is_empty() {
             let reason = format!("no instance in ring {} can serve the request's key", self.ring.name());
-            return Some(Destination::Refused(Refusal::unavailable(reason)));
+            return Err(Refusal::unavailable(reason));
         }
-        Some(Destination::Owners(peers))
+        self.forwarder.prepare(head, body).await?.send_to_any(&owners).await
     }
 
     /// Forwards the request, or rejects it if it has no destination.
     async fn respond(&self, destination: Destination, head: Parts, body: ForwardedBody) -> Response<ForwardedBody> {
         let is_grpc = is_grpc(&head);
-        let forwarded = match destination {
-            Destination::Owners(owners) => match self.forwarder.prepare(head, body).await {
-                Ok(ref mut request) => request.send_to_any(&owners).await,
-                Err(refusal) => Err(refusal),
-            },
-            Destination::Refused(refusal) => Err(refusal),
-        };
-        conclude(&self.ring, forwarded, is_grpc)
+        conclude(&self.ring, self.forward(destination, head, body).await, is_grpc)
     }
+}
+
+fn too_many_hops() -> Refusal {
+    let reason = "request forwarded too often: nodes disagree about the ring";
+    Refusal::unavailable(reason).counted_as(RouteOutcome::TooManyHops)
 }
 
 impl<S, K: Clone> Layer<S> for RouteLayer<K> {

@@ -14,7 +14,7 @@ use annulus_testkit::cluster::fleet::until;
 use axum::Router;
 use tokio::net::TcpListener;
 
-use super::{counted, host, key};
+use super::{counted, host, key, owner};
 
 /// Starts a node without a server. It stands for a crashed owner whose address another process has now.
 async fn crashed(id: &str, memory: &Memory, address: &str, replication_factor: u32) -> Node {
@@ -70,6 +70,23 @@ async fn a_refused_post_goes_to_the_next_replica() {
         assert_eq!(post(&gateway.address, user, &[]).await, (200, "a 0".to_owned()));
     }
     assert!(counted(&gateway, "retried") && counted(&stranger, "misdirected"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_without_hops_left_is_served_once_its_owner_has_left() {
+    let memory = Memory::new();
+    let leaver = host("a", &memory, true, 1).await;
+    let survivor = host("b", &memory, true, 1).await;
+    await_instances(&survivor.node, 2).await;
+    let ring = survivor.node.ring("users").unwrap();
+    let user = (0..).find(|user: &u32| owner(&ring, &user.to_string()) == "a").unwrap();
+
+    let used_up = [("x-annulus-hops", "2")];
+    let mut response = std::pin::pin!(post(&survivor.address, user, &used_up));
+    let early = tokio::time::timeout(Duration::from_millis(100), &mut response).await;
+    assert!(early.is_err(), "{early:?}");
+    let (response, _) = tokio::join!(response, leaver.node.leave());
+    assert_eq!(response, (200, "b 0".to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
