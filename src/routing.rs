@@ -142,7 +142,10 @@ enum Destination {
     /// The owners, in the order in which to try them.
     Owners(Vec<Peer>),
     /// The request has used up its hops, so this node's view of the owners is probably outdated.
-    Disputed { key: u32, owners: Vec<Peer> },
+    Disputed {
+        key: u32,
+        owners: Vec<Peer>,
+    },
     Refused(Refusal),
 }
 

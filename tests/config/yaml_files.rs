@@ -276,7 +276,8 @@ fn assert_problem(report: &ConfigReport, key: &str, part: &str) {
 fn the_check_refuses_values_that_are_too_long_and_a_node_warns() {
     let key = |bytes: usize| format!("rings.0.key={}", "k".repeat(bytes - "collectors/".len()));
     let address = |bytes: usize| format!("node.address={}:1", "k".repeat(bytes - 2));
-    assert_eq!(Node::check(&with(&[&key(512), &address(1024)])), ConfigReport::default());
+    let longest = Node::check(&with(&[&key(512), &address(1024)]));
+    assert!(longest.problems.is_empty() && longest.warnings.is_empty(), "{longest:?}");
     let config = with(&[&key(513), &address(1025)]);
     assert_eq!(keys(&Node::check(&config).problems), ["rings[0].key", "node.address"]);
     assert_eq!(config.warnings(), Node::check(&config).problems);

@@ -8,6 +8,7 @@ use annulus::instances::{InstanceActorError, InstanceActors, InstanceActorsBuild
 use annulus::sharding::MessageErrorKind::{self, *};
 use annulus::testing::{Cluster, ClusterBuilder, MemoryBackend, RING};
 use annulus::wire::Key;
+use annulus_core::ring::Instance;
 use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, Request, Verb, to_payload};
 use annulus_testkit::certificates::{Authority, MemberFiles};
 use futures_util::future::{join, join_all};
@@ -226,7 +227,10 @@ fn a_sender_of_0_1_6_needs_allow_unauthenticated_on_the_port() {
 fn a_port_of_0_1_6_needs_allow_unauthenticated_on_the_sender() {
     for is_allowed in [false, true] {
         let cluster = Cluster::builder(2).configure(|_, config| set_keys(config, &[OLD])).start();
-        let digest = released_digest(cluster.node(1), "node-1");
+        // An entry of 0.1.6 has no identity. This one stands in for it, so its identity enters the greeting.
+        let ring = cluster.node(0).ring(RING).unwrap().snapshot();
+        let identity = ring.desc().instances.get("node-1").unwrap().versions[&Instance::IDENTITY_FEATURE];
+        let digest = released_digest(cluster.node(1), "node-1") ^ identity;
         let mut listener = cluster.host(1).listen();
         // Like 0.1.6, this port limits the size of the greeting and ignores the bytes after its label.
         let port = cluster.spawn(1, async move {
