@@ -16,7 +16,7 @@ use super::table::MAX_MEMBERS;
 use crate::cold::ColdSort as _;
 use crate::wire::message::{MemberState, NodeName};
 
-/// See the [module](self). It tracks the other members, except for observers.
+/// Tracks which of the other members count towards a majority. Observers never do.
 #[derive(Debug, Default)]
 pub struct Census {
     peers: BTreeMap<NodeName, Peer>,
