@@ -88,7 +88,8 @@ fn successors_do_not_wait_for_a_process_that_was_killed_in_its_drain() {
 fn a_leave_that_cannot_send_everything_ends_in_time_and_names_its_losses() {
     let (mut cluster, [old, new]) = fleet(false);
     let own = keys_on(&old, 0).len();
-    burden(&cluster, &old, 70);
+    // The deadline must fall within a transfer. At the end of one, the leaver cannot know whether the state has arrived.
+    burden(&cluster, &old, 12 * own);
     let began = cluster.elapsed();
     let report = cluster.leave(0).concat();
     assert!(cluster.elapsed() - began < 33 * SECOND);
