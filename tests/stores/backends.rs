@@ -23,6 +23,7 @@ enum Fault {
     #[default]
     None,
     AcceptsStaleWrites,
+    DeletesAnyVersion,
     ReusesVersions,
     ComparesBeforeWriting,
     BlocksWithoutALock,
@@ -163,8 +164,12 @@ impl Backend for Faulty {
 
     fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
         Box::pin(async move {
-            self.enter().await;
+            let fault = self.enter().await;
             let mut values = self.values.lock();
+            if fault == Fault::DeletesAnyVersion {
+                values.remove(key);
+                return Ok(true);
+            }
             let matches = values.get(key).is_some_and(|stored| stored.version == version);
             Ok(matches && values.remove(key).is_some())
         })
@@ -256,38 +261,9 @@ fn a_node_checks_the_keys_and_results_of_a_bulk_read() {
     }
 }
 
-/// A backend whose `delete_if` ignores the version.
-struct AlwaysDeletes(MemoryBackend);
-
-impl Backend for AlwaysDeletes {
-    fn capabilities(&self) -> Capabilities {
-        self.0.capabilities()
-    }
-
-    fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
-        self.0.get(key, consistency)
-    }
-
-    fn list<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
-        self.0.list(prefix, consistency)
-    }
-
-    fn write<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
-        self.0.write(key, value, expected)
-    }
-
-    fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
-        self.0.delete(key)
-    }
-
-    fn delete_if<'a>(&'a self, key: &'a str, _: u64) -> BackendFuture<'a, bool> {
-        Box::pin(async move { self.0.delete(key).await.map(|()| true) })
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn the_suite_reports_a_conditional_delete_that_ignores_the_version() {
-    let backend = Arc::new(AlwaysDeletes(MemoryBackend::default()));
+    let backend = Faulty::with(Fault::DeletesAnyVersion);
     let error = check_backend(backend.clone(), backend).await.unwrap_err();
     assert!(error.violations.iter().map(|violation| violation.rule).eq(["conditional_deletes"]), "{error}");
 }
