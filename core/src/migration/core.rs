@@ -8,6 +8,7 @@ mod startup;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::gates::PARITY;
 use super::gates::evidence::{EvidenceCache, all_report};
 use super::machines::access::Access;
 use super::machines::backfill::Backfill;
@@ -407,7 +408,8 @@ impl MultiCore {
             let circumstances = self.facts().circumstances(now);
             let heard_since = self.facts().heard_since(now);
             let keys = self.sweep.findings().map_or_else(|| self.backfill.status().keys, Findings::size);
-            self.sweep.begin(&mut self.shared, circumstances, heard_since, keys, now);
+            let holds_flip = self.flip.closed_gates().eq([PARITY]);
+            self.sweep.begin(&mut self.shared, circumstances, heard_since, keys, holds_flip, now);
         }
         self.sweep.step(&mut self.shared, &mut self.repair, now);
         self.step_repair(now);

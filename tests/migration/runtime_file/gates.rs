@@ -51,12 +51,16 @@ impl Fleet {
     }
 
     fn write(&self, rate: u32) {
-        let node = self.cluster.node(0);
+        self.write_through(0, "a", rate);
+    }
+
+    fn write_through(&self, number: usize, key: &str, rate: u32) {
+        let node = self.cluster.node(number);
         let insert = |map: &mut LwwMap<u32>| {
             map.insert(node.now(), "rate", rate);
             Ok::<(), String>(())
         };
-        self.cluster.run(node.kv(PREFIX).update("a", insert)).unwrap();
+        self.cluster.run(node.kv(PREFIX).update(key, insert)).unwrap();
     }
 
     fn read(&self, number: usize) -> Option<u32> {
@@ -320,4 +324,29 @@ fn a_store_without_an_atomic_delete_blocks_the_guided_mirror_and_the_flip() {
     // The application's own deletes still work.
     fleet.cluster.run(fleet.cluster.node(0).kv::<LwwMap<u32>>(PREFIX).delete("a")).unwrap();
     assert_eq!(fleet.read(1), None);
+}
+
+#[test]
+fn a_flip_that_waits_only_for_parity_compares_at_once_after_the_flip_of_a_peer() {
+    // The gate `deletes` holds each node until it is overridden. With these keys, a postponement lasts five seconds.
+    let fleet = Fleet::start(WithoutDeleteIf(MemoryBackend::default()), |_, _| {});
+    for key in 0..200 {
+        fleet.write_through(0, &key.to_string(), 1);
+    }
+    fleet.file.write(FLIPPED);
+    fleet.cluster.advance(2 * MINUTE);
+    let has_flipped = |number| fleet.cluster.node(number).primary_store() == StoreName::MEMBERLIST;
+
+    fleet.override_gate(0, "deletes").unwrap();
+    fleet.cluster.until("the first node has flipped", || has_flipped(0));
+    for rate in 0..12 {
+        fleet.write_through(1, "a", rate);
+        fleet.cluster.advance(Duration::from_millis(250));
+    }
+
+    // The peer's flip has outdated the last comparison. The next one was postponed while another gate was closed.
+    assert_eq!(fleet.override_gate(1, "deletes").unwrap(), ["parity"]);
+    fleet.cluster.advance(Duration::from_secs(2));
+    assert!(has_flipped(1), "{:?}", fleet.cluster.node(1).migration());
+    assert_eq!(fleet.read(1), Some(11));
 }

@@ -169,13 +169,14 @@ impl Sweep {
     }
 
     /// Starts a sweep that is due, or schedules one if the circumstances have changed. `keys` is the expected number
-    /// of keys.
+    /// of keys. `holds_flip` is whether a pending flip waits for no other gate than `parity`.
     pub(crate) fn begin(
         &mut self,
         shared: &mut Shared,
         circumstances: Circumstances,
         heard_since: i64,
         keys: usize,
+        holds_flip: bool,
         now: Now,
     ) {
         self.checked_at = Some(now.mono);
@@ -186,7 +187,9 @@ impl Sweep {
             return;
         }
 
-        let start_at = *self.postponed_since.get_or_insert(now.mono) + self.postponement(shared, circumstances, keys);
+        // Each peer's flip outdates the last result, so a postponement would delay this flip once for every peer.
+        let postponement = if holds_flip { Duration::ZERO } else { self.postponement(shared, circumstances, keys) };
+        let start_at = *self.postponed_since.get_or_insert(now.mono) + postponement;
         if now.mono < start_at {
             self.due = Some(start_at.min(now.mono + SETTLE_TIME));
             return;
