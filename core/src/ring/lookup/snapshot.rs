@@ -188,7 +188,10 @@ impl Snapshot {
 
     #[inline(never)]
     fn choose_with(&self, key: u32, op: Operation, strategy: Strategy) -> Result<SelectedReplicas, RingError> {
-        self.choose_healthy(&self.layout.topology, key, op, strategy)
+        if self.layout.topology.tokens() == 0 {
+            return Err(RingError::Empty);
+        }
+        self.choose_healthy(&self.layout.topology.replicas(key, op), op, strategy)
     }
 
     /// Returns the single instance responsible for a key: its first healthy replica, or else the next healthy instance
@@ -229,21 +232,11 @@ impl Snapshot {
 
     #[inline(never)]
     fn owner_after(&self, key: u32, op: Operation) -> Option<u32> {
-        self.first_serving(&self.layout.topology, key, op, || self.health.count(op) > 0)
-    }
-
-    /// Returns the first serving instance after a key. `any_serving` reports whether any instance serves, which avoids a
-    /// futile walk of the whole ring.
-    fn first_serving(
-        &self,
-        topology: &Topology,
-        key: u32,
-        op: Operation,
-        any_serving: impl FnOnce() -> bool,
-    ) -> Option<u32> {
+        let topology = &self.layout.topology;
         let serves = |number: &u32| self.health.serves(*number, op);
         let first = topology.settled(key).into_iter().find(serves);
-        first.or_else(|| any_serving().then(|| topology.owners_after(key).find(serves))?)
+        // The count avoids a futile walk of the whole ring.
+        first.or_else(|| (self.health.count(op) > 0).then(|| topology.owners_after(key).find(serves))?)
     }
 
     /// Returns all instances in id order.

@@ -5,14 +5,20 @@
 
 mod claims;
 mod index;
+mod shard;
 mod spread;
 mod stable_ring;
 mod sweep;
+mod token_list;
+
+use std::sync::OnceLock;
 
 use smallvec::SmallVec;
 
 use self::claims::Claims;
 use self::index::{INLINE, Index};
+pub(crate) use self::shard::ShardRing;
+use self::shard::ShardTokens;
 use self::stable_ring::StableRing;
 use super::instance_table::InstanceTable;
 use super::operation::{Operation, bit_of, has_bit};
@@ -55,6 +61,8 @@ pub(crate) struct Topology {
     owning: usize,
     /// `None` if the ring has no tokens, keys have more replicas than the index supports, or `spreads` is set.
     index: Option<Index>,
+    /// Built for the first lookup in a shard.
+    shard_tokens: OnceLock<ShardTokens>,
 }
 
 /// The progress of a ring walk in one zone.
@@ -112,6 +120,7 @@ impl Topology {
             owners_without_zone: 0,
             owning: 0,
             index: None,
+            shard_tokens: OnceLock::new(),
         };
         for (number, one) in table.numbered() {
             let zone = zones.binary_search(&&*one.zone).map_or(NO_ZONE, |zone| zone as u32);
@@ -140,11 +149,6 @@ impl Topology {
         let zones = self.owners_in_zone.iter().filter(|owners| **owners > 0).count();
         let places = if self.zone_aware { zones + self.owners_without_zone as usize } else { self.owning };
         StableRing { claims: &self.claims, places: &self.places, width: places.min(self.replication_factor) }
-    }
-
-    /// Builds a topology without the lookup index, which takes a fraction of the memory.
-    pub(crate) fn plain(table: &InstanceTable, options: &RingOptions) -> Self {
-        Self::without_index(table, options, Claims::of(table))
     }
 
     /// Returns the rules that choose replicas.

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use super::operation::Operation;
 use super::ranges::{KeyRange, Segment, Segments};
 use super::ring_instance::RingInstance;
-use super::snapshot::{Shard, Snapshot};
-use super::topology::Members;
+use super::snapshot::Snapshot;
+use super::topology::{Members, Topology};
 use crate::ring::desc::{Desc, Instance, InstanceState};
 
 #[cfg(test)]
@@ -135,7 +135,9 @@ impl TransferPlan {
 
         // Both operations include the substitutes of joining instances, and `Write` those of leaving ones.
         let op = if self.fetches { Operation::Read } else { Operation::Write };
-        let segments = Segments::between(before.topology(), after.topology(), op);
+        let before = before.topology();
+        let after = after.topology();
+        let segments = Segments::between(&before, &after, op);
         let segments = if is_settled { segments.skipping_shared() } else { segments };
         let mut transfers = BTreeMap::new();
         for segment in segments {
@@ -178,8 +180,8 @@ impl TransferPlan {
     }
 
     /// Returns a key's new replicas, if this instance remains a replica and another one does not.
-    fn replacements(&self, before: &Shard, after: &Shard, key: u32) -> Vec<&RingInstance> {
-        let replicas = |shard: &Shard| shard.topology().replicas(key, Operation::WriteNoExtend);
+    fn replacements(&self, before: &Topology, after: &Topology, key: u32) -> Vec<&RingInstance> {
+        let replicas = |shard: &Topology| shard.replicas(key, Operation::WriteNoExtend);
         let previous = instances(&self.before, &replicas(before));
         let was_replica = |id: &Arc<str>| previous.iter().any(|one| one.id == *id);
         let mut current = instances(&self.after, &replicas(after));

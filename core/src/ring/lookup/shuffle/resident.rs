@@ -1,143 +1,142 @@
-//! The first level of the shard cache: a hash table that readers use without a lock or a reference count.
+//! The cache of shards without a lookback: a hash table that readers use without a lock or a reference count.
 //!
 //! Entries are never removed, so a slot number identifies a shard for as long as the table exists. The table is dropped
-//! with the ring's topology. Shards that do not fit go to the second level, which locks and evicts. So do shards with a
-//! lookback, whose expired entries would fill the table.
+//! with the ring's topology. Its size follows the ring's, so that its memory does not grow with the number of tenants.
 //!
 //! A search visits at most [`PROBES`] slots, so the hash can be fast instead of strong: tenant names that were crafted
-//! to collide only end up in the second level.
+//! to collide only stay out of the cache.
 
-use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::budget::Reservation;
-use super::{MAX_TOPOLOGY_BYTES, Request, ShardMembers};
+use super::Request;
 
-/// The number of slots, which take 24 bytes each.
-const SLOTS: usize = 8192;
+/// The table has one slot for this many tokens of the ring, within the limits below.
+const TOKENS_PER_SLOT: usize = 4;
+const MIN_SLOTS: usize = 1 << 12;
+const MAX_SLOTS: usize = 1 << 16;
+
+/// Memory limit for names and members, in bytes per slot. A shard of 15 with a name of 32 bytes takes that much.
+const BYTES_PER_SLOT: usize = 96;
 
 /// The number of consecutive slots that may hold a given shard.
-const PROBES: usize = 8;
+const PROBES: usize = 16;
 
-/// The number of bytes of a name that [`ends`] covers.
-const ENDS_BYTES: usize = 16;
-
-/// Memory limit for resident shards, in bytes. A shard counts with its topology even before that is built, because a
-/// lookup may build it at any time and it is never freed. This limit is usually reached before the slots run out.
-pub(super) const MAX_RESIDENT_BYTES: usize = MAX_TOPOLOGY_BYTES / 2;
-
-/// A shard with the low half of its request's hash.
-type Slot = OnceLock<(u32, Box<Resident>)>;
-
-/// A cached shard. The fields that a search reads come first, so that it touches few cache lines.
-#[repr(C)]
+/// A cached shard.
 struct Resident {
-    /// The [`ends`] of `tenant`.
-    ends: [u64; 2],
-    tenant: Box<str>,
-    size: usize,
-    shard: ShardMembers,
-    _memory: Reservation,
+    /// The low half of the request's hash.
+    tag: u32,
+    /// The length of the tenant's name, in bytes.
+    name_len: u32,
+    /// The requested size, the [`words`] of the name, and the members, in one allocation.
+    data: Box<[u32]>,
 }
 
 /// See the module documentation.
 pub(super) struct ResidentShards {
     seed: u64,
+    /// The number of slots, a power of two.
+    capacity: usize,
     /// Allocated for the first shard, because most rings have none.
-    slots: OnceLock<Box<[Slot]>>,
-    pub(super) bytes: Arc<AtomicUsize>,
+    slots: OnceLock<Box<[OnceLock<Resident>]>>,
+    /// The total size of the entries' `data`.
+    bytes: AtomicUsize,
 }
 
 impl ResidentShards {
-    pub(super) fn new(seed: u64) -> Self {
-        Self { seed, slots: OnceLock::new(), bytes: Arc::default() }
+    /// Creates the table for a ring with this many tokens.
+    pub(super) fn new(seed: u64, tokens: usize) -> Self {
+        let capacity = (tokens / TOKENS_PER_SLOT).clamp(MIN_SLOTS, MAX_SLOTS).next_power_of_two();
+        Self { seed, capacity, slots: OnceLock::new(), bytes: AtomicUsize::new(0) }
     }
 
     /// Returns the slot of the requested shard.
     #[inline(always)]
     pub(super) fn find(&self, request: &Request<'_>) -> Option<usize> {
-        if request.lookback.is_some() {
-            return None;
-        }
         let slots = self.slots.get()?;
         let hash = self.hash(request);
-        for slot in probes(hash) {
-            let (tag, resident) = slots[slot].get()?;
-            if *tag == hash as u32 && resident.matches(request) {
+        for slot in self.probes(hash) {
+            let resident = slots[slot].get()?;
+            if resident.tag == hash as u32 && resident.matches(request) {
                 return Some(slot);
             }
         }
         None
     }
 
-    /// Returns the shard in a slot that [`Self::find`] or [`Self::insert`] returned.
+    /// Returns the members in a slot that [`Self::find`] or [`Self::insert`] returned.
     #[inline]
-    pub(super) fn at(&self, slot: usize) -> &ShardMembers {
+    pub(super) fn at(&self, slot: usize) -> &[u32] {
         let resident = self.slots.get().and_then(|slots| slots[slot].get());
-        &resident.expect("a filled slot is never emptied").1.shard
+        let resident = resident.expect("a filled slot is never emptied");
+        &resident.data[1 + (resident.name_len as usize).div_ceil(4)..]
     }
 
-    /// Adds a shard that can grow to `bytes` and returns its slot. Returns the shard itself if it does not fit or has a
-    /// lookback.
-    pub(super) fn insert(
-        &self,
-        request: &Request<'_>,
-        shard: ShardMembers,
-        bytes: usize,
-    ) -> Result<usize, ShardMembers> {
-        if request.lookback.is_some() {
-            return Err(shard);
+    /// Adds a shard and returns its slot, or `None` if it does not fit.
+    pub(super) fn insert(&self, request: &Request<'_>, members: &[u32]) -> Option<usize> {
+        let size = u32::try_from(request.size).ok()?;
+        let name_len = u32::try_from(request.tenant.len()).ok()?;
+        let len = 1 + request.tenant.len().div_ceil(4) + members.len();
+        let bytes = len * size_of::<u32>();
+        // Concurrent insertions can exceed the limit by one entry each.
+        if self.bytes.load(Ordering::Relaxed) + bytes > self.capacity * BYTES_PER_SLOT {
+            return None;
         }
-        let bytes = bytes + request.tenant.len();
-        let Some(memory) = Reservation::within(&self.bytes, bytes, MAX_RESIDENT_BYTES) else {
-            return Err(shard);
-        };
-        let slots = self.slots.get_or_init(|| (0..SLOTS).map(|_| OnceLock::new()).collect());
+        let slots = self.slots.get_or_init(|| (0..self.capacity).map(|_| OnceLock::new()).collect());
         let hash = self.hash(request);
-        let ends = ends(request.tenant);
-        let tenant = request.tenant.into();
-        let mut entry = (hash as u32, Box::new(Resident { ends, tenant, size: request.size, shard, _memory: memory }));
-        for slot in probes(hash) {
-            match slots[slot].set(entry) {
-                Ok(()) => return Ok(slot),
-                // Another thread computed the same shard at the same time.
-                Err(_) if slots[slot].get().is_some_and(|(_, resident)| resident.matches(request)) => return Ok(slot),
-                Err(rejected) => entry = rejected,
-            }
-        }
-        Err(entry.1.shard)
+        let entry = || {
+            self.bytes.fetch_add(bytes, Ordering::Relaxed);
+            let mut data = Vec::with_capacity(len);
+            data.push(size);
+            data.extend(words(request.tenant));
+            data.extend_from_slice(members);
+            Resident { tag: hash as u32, name_len, data: data.into_boxed_slice() }
+        };
+        // A filled slot can match too, if another thread computed the same shard at the same time.
+        self.probes(hash).find(|slot| {
+            let resident = slots[*slot].get_or_init(entry);
+            resident.tag == hash as u32 && resident.matches(request)
+        })
     }
 
     #[inline(always)]
     fn hash(&self, request: &Request<'_>) -> u64 {
         let name = request.tenant.as_bytes();
-        let [first, last] = ends(request.tenant);
-        let mut hash = mix(self.seed ^ first) ^ request.size as u64;
-        if name.len() > ENDS_BYTES {
-            hash = name[8..].as_chunks().0.iter().fold(hash, |hash, word| mix(hash) ^ u64::from_le_bytes(*word));
-        }
-        mix(mix(hash) ^ last)
+        let last = name.last_chunk().map_or_else(|| pack(name), |last| u64::from_le_bytes(*last));
+        let first = mix(self.seed ^ request.size as u64);
+        let hash = name.as_chunks().0.iter().fold(first, |hash, word| mix(hash ^ u64::from_le_bytes(*word)));
+        mix(mix(hash ^ last))
+    }
+
+    #[inline]
+    fn probes(&self, hash: u64) -> impl Iterator<Item = usize> {
+        let first = (hash >> u32::BITS) as usize;
+        let mask = self.capacity - 1;
+        (0..PROBES).map(move |step| first.wrapping_add(step) & mask)
     }
 }
 
 impl Resident {
     #[inline(always)]
     fn matches(&self, request: &Request<'_>) -> bool {
-        let tenant = request.tenant;
-        self.size == request.size
-            && (self.tenant.len(), self.ends) == (tenant.len(), ends(tenant))
-            && (tenant.len() <= ENDS_BYTES || *self.tenant == *tenant)
+        let [size, name @ ..] = &*self.data else { return false };
+        *size as usize == request.size
+            && self.name_len as usize == request.tenant.len()
+            && words(request.tenant).zip(name).all(|(word, known)| word == *known)
     }
 }
 
-/// Returns the first and the last eight bytes of a name. With its length, they identify a name of up to [`ENDS_BYTES`].
+/// Iterates over a name in groups of four bytes. The last group may be shorter.
 #[inline(always)]
-fn ends(name: &str) -> [u64; 2] {
-    let name = name.as_bytes();
-    match (name.first_chunk(), name.last_chunk()) {
-        (Some(first), Some(last)) => [u64::from_le_bytes(*first), u64::from_le_bytes(*last)],
-        _ => [name.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)), 0],
-    }
+fn words(name: &str) -> impl Iterator<Item = u32> {
+    let (whole, rest) = name.as_bytes().as_chunks();
+    whole.iter().map(|word| u32::from_le_bytes(*word)).chain((!rest.is_empty()).then(|| pack(rest) as u32))
+}
+
+/// Returns up to eight bytes as a number.
+#[inline(always)]
+fn pack(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0, |word, byte| word << 8 | u64::from(*byte))
 }
 
 /// Multiplies by 2^64 divided by the golden ratio, and combines both halves of the product.
@@ -145,10 +144,4 @@ fn ends(name: &str) -> [u64; 2] {
 fn mix(word: u64) -> u64 {
     let product = u128::from(word) * 0x9E37_79B9_7F4A_7C15;
     (product >> 64) as u64 ^ product as u64
-}
-
-#[inline]
-fn probes(hash: u64) -> impl Iterator<Item = usize> {
-    let first = (hash >> (u64::BITS - SLOTS.ilog2())) as usize;
-    (first..first + PROBES).map(|slot| slot % SLOTS)
 }

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt, SeedableRng};
 
-use super::resident::MAX_RESIDENT_BYTES;
 use super::*;
-use crate::ring::{Desc, Instance, InstanceState, LookupStrategy, Operation, Placement, Snapshot, Strategy};
+use crate::ring::lookup::options::RingOptions;
+use crate::ring::{Desc, Instance, InstanceState, LookupStrategy, Operation, Placement, Snapshot};
+use crate::test_support::seeds::{repetitions, seeds};
 
 const NOW: i64 = 1_000_000;
 
@@ -142,7 +143,6 @@ fn shard_lookups_match_a_ring_of_only_the_shard_members() {
             let mut alone = desc.clone();
             alone.instances.retain(|id, _| shard.contains(id));
             let alone = snapshot(&alone, zone_awareness);
-            // There are enough lookups that the first ones walk the shard and the later ones use its index.
             for op in Operation::ALL {
                 let show = |set: Result<crate::ring::ReplicationSet, _>| format!("{set:?}");
                 assert_eq!(show(shard.get_all(op)), show(alone.get_all(op)));
@@ -156,139 +156,154 @@ fn shard_lookups_match_a_ring_of_only_the_shard_members() {
     }
 }
 
+fn arranged(desc: &Desc) -> (InstanceTable, Topology) {
+    let options = RingOptions::default();
+    let table = InstanceTable::of(desc, &options, &InstanceTable::default());
+    let topology = Topology::build(&table, &options, None);
+    (table, topology)
+}
+
 #[test]
 fn shards_are_cached_and_the_full_shard_is_shared_across_tenants() {
-    let desc = ring(&mut SmallRng::seed_from_u64(8), 12);
-    let options = RingOptions::default();
-    let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
-    let topology = Topology::build(&table, &options, None);
-    for shards in [ShardCache::new(1), without_resident_shards()] {
-        let get = |tenant, size, lookback| shards.get(Request { tenant, size, lookback }, false, &table, &topology);
-        let same = |one: CachedShard, other: CachedShard| std::ptr::eq(shards.members(&one), shards.members(&other));
-        let hour = |now| Some((at(3600), now - 3600));
-        assert!(same(get("a", 3, None), get("a", 3, None)));
-        assert!(same(get("a", 3, hour(NOW)), get("a", 3, hour(NOW + 500))));
-        assert!(!same(get("a", 3, None), get("b", 3, None)));
-        assert!(!same(get("a", 3, None), get("a", 3, hour(NOW))));
-        assert!(!same(get("a", 11, None), get("b", 11, None)));
-        assert!(same(get("a", 12, None), get("b", 0, None)));
-    }
-}
-
-/// Returns a cache whose first level has no memory left.
-fn without_resident_shards() -> ShardCache {
-    let shards = ShardCache::new(1);
-    shards.resident.bytes.store(MAX_RESIDENT_BYTES, Ordering::Relaxed);
-    shards
+    let mut desc = ring(&mut SmallRng::seed_from_u64(8), 13);
+    desc.instances.get_mut("n004").unwrap().read_only = true;
+    let (table, topology) = arranged(&desc);
+    let shards = ShardCache::new(1, topology.tokens());
+    let get = |tenant, size, lookback| shards.get(Request { tenant, size, lookback }, false, &table, &topology);
+    let same = |one: CachedShard, other: CachedShard| {
+        std::ptr::eq(shards.members(&one).unwrap(), shards.members(&other).unwrap())
+    };
+    let hour = |now| Some((at(3600), now - 3600));
+    assert!(same(get("a", 3, None), get("a", 3, None)));
+    assert!(same(get("a", 3, hour(NOW)), get("a", 3, hour(NOW + 500))));
+    assert!(!same(get("a", 3, None), get("b", 3, None)));
+    assert!(!same(get("a", 3, None), get("a", 3, hour(NOW))));
+    assert!(!same(get("a", 12, None), get("b", 12, None)));
+    assert!(same(get("a", 13, None), get("b", 0, None)));
 }
 
 #[test]
-fn both_cache_levels_return_each_tenants_own_shard() {
-    let desc = ring(&mut SmallRng::seed_from_u64(9), 30);
-    let options = RingOptions::default();
-    let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
-    let topology = Topology::build(&table, &options, None);
+fn each_tenant_gets_its_own_shard_when_the_cache_is_full() {
+    let (table, topology) = arranged(&ring(&mut SmallRng::seed_from_u64(9), 30));
     let ring = RingView { zones: &Zones::of(&table, &topology, false), table: &table, topology: &topology };
-    let shards = ShardCache::new(2);
+    let shards = ShardCache::new(2, topology.tokens());
     // More tenants than slots, with names of every length up to 45 bytes.
-    let tenants: Vec<String> = (0..10_000).map(|number| format!("{}{number}", "t".repeat(number % 42))).collect();
+    let tenants: Vec<String> = (0..5000).map(|number| format!("{}{number}", "t".repeat(number % 42))).collect();
     for _ in 0..2 {
         let mut resident = 0;
         for (number, tenant) in tenants.iter().enumerate() {
             let size = 2 + number % 3;
             let shard = shards.get(Request::new(tenant, size), false, &table, &topology);
-            assert_eq!(shards.members(&shard).members, ring.select(tenant, size, None).members, "{tenant}");
+            assert_eq!(shards.members(&shard), ring.select(tenant, size, None).members.as_deref(), "{tenant}");
             resident += usize::from(matches!(shard, CachedShard::Resident(_)));
         }
-        assert!((7000..=8192).contains(&resident), "{resident} shards are resident");
+        assert!((3900..=4096).contains(&resident), "{resident} shards are resident");
     }
+}
+
+#[test]
+fn a_large_ring_caches_twenty_thousand_shards() {
+    let resident = ResidentShards::new(5, 1000 * 128);
+    let insert = |number: &u32| resident.insert(&Request::new(&format!("tenant-{number}"), 15), &[0; 15]).is_some();
+    let cached = (0..20_000).filter(insert).count();
+    assert!(cached > 19_800, "{cached} shards are resident");
 }
 
 #[test]
 fn expired_lookback_shards_do_not_accumulate() {
     let mut desc = ring(&mut SmallRng::seed_from_u64(11), 30);
-    let options = RingOptions::default();
     for number in 0..20 {
         desc.instances.get_mut(format!("n{number:03}").as_str()).unwrap().registered_timestamp = NOW + number;
     }
-    let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
-    let topology = Topology::build(&table, &options, None);
+    let (table, topology) = arranged(&desc);
     let ring = RingView { zones: &Zones::of(&table, &topology, false), table: &table, topology: &topology };
-    let shards = ShardCache::new(3);
+    let shards = ShardCache::new(3, topology.tokens());
     let get = |lookback| shards.get(Request { tenant: "a", size: 6, lookback }, false, &table, &topology);
     // The registrations leave a fixed period one by one, while a second period differs in every request.
     for step in 0..=20 {
         for lookback in [3600, 7200 + step] {
             let shard = get(Some((at(lookback), NOW + step)));
-            assert_eq!(shards.members(&shard).members, ring.select("a", 6, Some(NOW + step)).members);
+            assert_eq!(shards.members(&shard), ring.select("a", 6, Some(NOW + step)).members.as_deref());
         }
     }
-    assert_eq!(shards.resident.bytes.load(Ordering::Relaxed), 0);
-    assert!(shards.known.lock().young["a"].len() <= MAX_SHARDS_PER_TENANT);
+    assert!(shards.resident.find(&Request::new("a", 6)).is_none());
+    assert!(shards.lookbacks.lock().young["a"].len() <= MAX_SHARDS_PER_TENANT);
     assert!(matches!(get(None), CachedShard::Resident(_)));
-    assert!(matches!(get(Some((at(3600), NOW))), CachedShard::Evictable(_)));
+    assert!(matches!(get(Some((at(3600), NOW))), CachedShard::Listed(_)));
 }
 
-#[test]
-fn a_busy_shard_is_indexed_if_memory_allows() {
-    let desc = ring(&mut SmallRng::seed_from_u64(8), 12);
-    let options = RingOptions::default();
-    let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
-    let topology = Topology::build(&table, &options, None);
-    let shards = ShardCache::new(1);
-    let is_indexed_after = |tenant, lookups| {
-        let shard = shards.get(Request::new(tenant, 3), false, &table, &topology);
-        let part = shards.members(&shard);
-        (0..lookups).for_each(|_| assert_eq!(shards.topology(part, &table, &options, &topology).tokens(), 96));
-        part.indexed().is_some()
-    };
-    assert!(!is_indexed_after("a", 96 / TOKENS_PER_WALK));
-    assert!(is_indexed_after("a", 1));
-    shards.index_bytes.store(MAX_INDEX_BYTES, Ordering::Relaxed);
-    assert!(!is_indexed_after("b", 100));
-    assert_eq!(shards.index_bytes.load(Ordering::Relaxed), MAX_INDEX_BYTES);
-}
-
-/// `Shard::get` reads the index of a busy shard. A shard's first lookup always walks its tokens.
-#[test]
-fn indexed_shards_agree_with_the_plain_walk() {
-    let rng = &mut SmallRng::seed_from_u64(10);
-    for round in 0..60 {
-        let mut desc = ring(rng, 4 + round % 17);
-        let contested = desc.instances["n000"].tokens.clone();
-        for id in desc.instances.keys().cloned().collect::<Vec<_>>() {
-            let mut one = desc.instances.get_mut(&id).unwrap();
-            match rng.random_range(0..20) {
-                0 => one.state = InstanceState::Joining,
-                1 => one.state = InstanceState::Leaving,
-                2 => one.timestamp = 5,
-                3 => one.read_only = true,
-                4 => one.tokens = contested.clone(),
-                5 => one.state = InstanceState::READONLY,
-                6 => one.zone = "".into(),
-                _ => {}
-            }
+/// Returns a ring with every kind of irregular instance. Tokens may be contested, unsorted, clustered or missing.
+fn irregular_ring(rng: &mut SmallRng) -> Desc {
+    let instances = [rng.random_range(1..8), rng.random_range(8..50), rng.random_range(8..50), 150];
+    let instances = instances[rng.random_range(0..instances.len())];
+    let zones = rng.random_range(1..=5);
+    let token_mask = [u32::MAX, u32::MAX, 0xFF80_0000, 0x8000_03FF][rng.random_range(0..4)];
+    let rarity = [12, 40, 400][rng.random_range(0..3)];
+    let leaving_zone = rng.random_range(0..12);
+    let all = (0..instances).map(|number| {
+        let zone = rng.random_range(0..zones);
+        let registered = if rng.random_ratio(1, 8) { NOW - 10 } else { 1000 };
+        let mut one = instance(rng, zone, registered);
+        one.tokens = (0..rng.random_range(1..16)).map(|_| rng.random::<u32>() & token_mask).collect();
+        if zone == leaving_zone && rng.random_ratio(9, 10) {
+            one.state = InstanceState::Leaving;
         }
+        match rng.random_range(0..rarity) {
+            0 => one.state = InstanceState::Joining,
+            1 => one.state = InstanceState::Leaving,
+            2 => one.state = InstanceState::READONLY,
+            3 => one.state = InstanceState::Pending,
+            4 => one.timestamp = 5,
+            5 => one.read_only = true,
+            6 => one.tokens = [0, 7, u32::MAX].into(),
+            7 => one.tokens = [].into(),
+            8 => one.zone = "".into(),
+            _ => {}
+        }
+        if rng.random_ratio(9, 10) {
+            one.normalize();
+        }
+        (format!("n{number:03}").into(), one)
+    });
+    Desc { instances: all.collect(), ..Desc::default() }
+}
+
+/// The reference is a snapshot of only the members, which sorts their tokens and walks them.
+#[test]
+fn lookups_in_irregular_shards_agree_with_a_walk_of_their_tokens() {
+    for seed in seeds(0..repetitions(300, 20_000)) {
+        let rng = &mut SmallRng::seed_from_u64(seed);
+        let desc = irregular_ring(rng);
         let options = RingOptions {
-            zone_awareness: rng.random(),
+            zone_awareness: rng.random_ratio(2, 3),
             replication_factor: rng.random_range(1..=5),
-            lookup_strategy: if rng.random() { LookupStrategy::Dskit } else { LookupStrategy::Annulus },
-            placement: if round % 4 == 0 { Placement::Cortex } else { Placement::Dskit },
+            lookup_strategy: if rng.random_ratio(1, 3) { LookupStrategy::Dskit } else { LookupStrategy::Annulus },
+            placement: if rng.random_ratio(1, 3) { Placement::Cortex } else { Placement::Dskit },
             ..RingOptions::default()
         };
-        let size = rng.random_range(1..10);
-        let build = || Arc::new(Snapshot::build(&desc, &options, at(NOW)));
-        let busy = build().shuffle_shard("tenant", size);
-        (0..100).for_each(|key| drop(busy.get(key, Operation::Read)));
-        let tokens: Vec<u32> = busy.instances().flat_map(|one| one.tokens.iter().copied()).collect();
-        for turn in 0..30 {
-            let near = tokens.get(rng.random_range(0..=tokens.len())).filter(|_| turn % 3 == 0);
-            let key = near.map_or(rng.random(), |token| token.wrapping_sub(turn % 2));
-            let op = Operation::ALL[rng.random_range(0..Operation::ALL.len())];
-            let fresh = build().shuffle_shard("tenant", size);
-            let walked = fresh.get_with(key, op, Strategy::Quorum);
-            assert_eq!(format!("{:?}", busy.get(key, op)), format!("{walked:?}"), "round {round}, key {key}");
-            assert_eq!(busy.owner(key, op).map(|one| &one.id), fresh.owner(key, op).map(|one| &one.id));
+        // Start from a part of the ring, so that the instances' numbers are not in id order.
+        let mut earlier = desc.clone();
+        earlier.instances.retain(|_, one| one.tokens.is_sorted_by(|a, b| a < b) && one.tokens.len() % 2 == 0);
+        let ring = Arc::new(Snapshot::build(&earlier, &options, at(NOW)).with_health(&desc, at(NOW)));
+        let count = desc.instances.len();
+        for size in [0, rng.random_range(1..10), rng.random_range(count / 2..=count)] {
+            let lookback = at(if rng.random_ratio(1, 4) { 3600 } else { 0 });
+            let shard = ring.shuffle_shard_with_lookback("tenant", size, lookback, at(NOW));
+            let members = ids(&shard);
+            assert!(desc.instances.keys().all(|id| shard.contains(id) == members.contains(&**id)));
+            let mut alone = desc.clone();
+            alone.instances.retain(|id, _| members.contains(&**id));
+            let alone = Arc::new(Snapshot::build(&alone, &options, at(NOW)));
+            let tokens = ring.instances().iter().flat_map(|one| one.tokens.iter().copied());
+            let tokens: Vec<u32> = tokens.chain([0, u32::MAX]).collect();
+            for turn in 0..30 {
+                let near = tokens[rng.random_range(0..tokens.len())].wrapping_sub(turn % 2);
+                let key = if turn % 3 == 0 { rng.random() } else { near };
+                let op = Operation::ALL[rng.random_range(0..Operation::ALL.len())];
+                let found = format!("{:?}", shard.get(key, op));
+                assert_eq!(found, format!("{:?}", alone.get(key, op)), "size {size}, key {key}, {op:?}");
+                assert_eq!(shard.owner(key, op), alone.owner(key, op), "size {size}, key {key}, {op:?}");
+            }
         }
     }
 }
@@ -302,48 +317,24 @@ fn an_empty_ring_has_empty_shards() {
 }
 
 fn entry(bytes: usize, size: usize) -> Entry {
-    let validity = Validity { size, lookback: Duration::ZERO, since: (0, i64::MAX) };
-    Entry { validity, bytes, part: Arc::new(ShardMembers::new(None, false)) }
-}
-
-#[test]
-fn unused_shards_are_evicted_when_topologies_exceed_the_memory_limit() {
-    let desc = ring(&mut SmallRng::seed_from_u64(8), 12);
-    let options = RingOptions::default();
-    let table = InstanceTable::of(&desc, &options, &InstanceTable::default());
-    let topology = Topology::build(&table, &options, None);
-    let shards = without_resident_shards();
-    let shard = |tenant| shards.get(Request { tenant, size: 3, lookback: None }, false, &table, &topology);
-    let tokens = shards.topology(shards.members(&shard("a")), &table, &options, &topology).tokens();
-    assert_eq!(
-        (tokens, shards.topology_bytes.load(Ordering::Relaxed)),
-        (96, 96 * BYTES_PER_TOKEN + 12 * BYTES_PER_INSTANCE)
-    );
-    drop(shard("b"));
-    shards.topology_bytes.fetch_add(MAX_TOPOLOGY_BYTES, Ordering::Relaxed);
-    for _ in 0..2 {
-        shards.evict_if_full();
-        drop(shard("b"));
-    }
-    assert_eq!(shards.topology_bytes.load(Ordering::Relaxed), MAX_TOPOLOGY_BYTES);
-    let known = shards.known.lock();
-    assert!(known.young.contains_key("b") && !known.young.contains_key("a") && !known.old.contains_key("a"));
+    let validity = Validity { size, lookback: at(3600), since: (0, i64::MAX) };
+    Entry { validity, bytes, shard: CachedShard::Whole }
 }
 
 /// The cache is bounded for any number of tenants and shard sizes.
 #[test]
-fn shard_cache_is_bounded_and_keeps_entries_in_use() {
-    let shards = ShardCache::new(7);
-    let mut known = shards.known.lock();
-    let request = |tenant, size| Request { tenant, size, lookback: None };
+fn lookback_cache_is_bounded_and_keeps_entries_in_use() {
+    let shards = ShardCache::new(7, 0);
+    let mut known = shards.lookbacks.lock();
+    let request = |tenant, size| Request { tenant, size, lookback: Some((at(3600), NOW)) };
     known.keep("busy", entry(100, 3));
     const SIZE: usize = 10_000;
-    for number in 0..MAX_CACHE_BYTES / SIZE * 3 {
+    for number in 0..MAX_LOOKBACK_BYTES / SIZE * 3 {
         known.keep(&format!("tenant-{number}"), entry(SIZE, 3));
         assert!(known.find(&request("busy", 3)).is_some(), "evicted after {number}");
     }
     assert!(known.find(&request("tenant-0", 3)).is_none());
-    assert!(known.young.len() + known.old.len() <= MAX_CACHE_BYTES / SIZE + 2);
+    assert!(known.young.len() + known.old.len() <= MAX_LOOKBACK_BYTES / SIZE + 2);
 
     (1..100).for_each(|size| known.keep("busy", entry(100, size)));
     assert_eq!(known.young["busy"].len(), MAX_SHARDS_PER_TENANT);

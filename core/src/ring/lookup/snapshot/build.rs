@@ -31,13 +31,14 @@ impl Layout {
         let topology = Topology::build(&table, options, before.map(|before| (&before.topology, &before.table)));
         let replicas = topology.settled(0).len();
         let spare = replicas.checked_sub(quorum(replicas, options));
+        let shards = ShardCache::new(digest, topology.tokens());
         Self {
             options: options.clone(),
             table,
             topology,
             digest,
             spare,
-            shards: ShardCache::new(digest),
+            shards,
             shared_addresses: OnceLock::new(),
             turns: AtomicUsize::new(0),
         }

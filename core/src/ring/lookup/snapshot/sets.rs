@@ -12,7 +12,7 @@ use crate::ring::lookup::placement::Placement;
 use crate::ring::lookup::reference::SnapshotRef;
 use crate::ring::lookup::replication::{RingError, SelectedReplicas, Strategy};
 use crate::ring::lookup::ring_instance::RingInstance;
-use crate::ring::lookup::topology::{Members, Topology};
+use crate::ring::lookup::topology::Members;
 
 impl SnapshotRef<Snapshot> {
     /// Like [`Snapshot::get_all`], but moves this reference into the result.
@@ -30,19 +30,14 @@ impl SnapshotRef<Snapshot> {
 }
 
 impl Snapshot {
-    /// The general lookup, for when a replica is unhealthy, joining or leaving, or there are too few.
-    #[cold]
+    /// Returns the healthy ones among a key's `replicas`, or an error if they are too few.
+    #[inline(always)]
     pub(super) fn choose_healthy(
         &self,
-        topology: &Topology,
-        key: u32,
+        replicas: &[u32],
         op: Operation,
         strategy: Strategy,
     ) -> Result<SelectedReplicas, RingError> {
-        if topology.tokens() == 0 {
-            return Err(RingError::Empty);
-        }
-        let replicas = topology.replicas(key, op);
         let healthy = |number: &&u32| self.health.serves(**number, op);
         let members: Members = replicas.iter().filter(healthy).copied().collect();
         let required = match strategy {
@@ -57,7 +52,7 @@ impl Snapshot {
         };
         match members.len().checked_sub(required) {
             Some(max_errors) => Ok(SelectedReplicas { members, max_errors, max_unavailable_zones: 0 }),
-            None => Err(self.too_few(&replicas, op, required, strategy)),
+            None => Err(self.too_few(replicas, op, required, strategy)),
         }
     }
 

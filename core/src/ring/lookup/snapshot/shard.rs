@@ -9,8 +9,8 @@ use crate::ring::lookup::operation::Operation;
 use crate::ring::lookup::reference::SnapshotRef;
 use crate::ring::lookup::replication::{RingError, SelectedReplicas, Strategy};
 use crate::ring::lookup::ring_instance::RingInstance;
-use crate::ring::lookup::shuffle::{CachedShard, Request, ShardMembers};
-use crate::ring::lookup::topology::Topology;
+use crate::ring::lookup::shuffle::{CachedShard, Request};
+use crate::ring::lookup::topology::{ShardRing, Topology};
 
 /// A subset of a ring's instances that divides all keys among itself. See [`Snapshot::shuffle_shard`]. It refers to its
 /// [`Snapshot`] and is cheap to clone.
@@ -24,7 +24,8 @@ pub struct Shard {
 #[derive(Clone, Copy)]
 pub(in crate::ring) struct ShardView<'a> {
     snapshot: &'a Snapshot,
-    part: &'a ShardMembers,
+    /// `None` if the shard is the whole ring.
+    members: Option<&'a [u32]>,
 }
 
 impl Snapshot {
@@ -34,7 +35,7 @@ impl Snapshot {
     /// Every reader of the ring computes the same shard, including dskit's `ShuffleShard`. Adding or removing an
     /// instance changes at most one member, and a tenant's larger shard contains its smaller ones.
     ///
-    /// The result is cached until the ring changes in more than heartbeats.
+    /// The members of a limited number of shards are cached until the ring changes in more than heartbeats.
     ///
     /// ```
     /// # use annulus_core::ring::{Desc, Instance, Operation, RingOptions, Snapshot, key_hash};
@@ -79,7 +80,7 @@ impl Snapshot {
     /// Borrows a shard that this snapshot's [`Snapshot::cached_shard`] returned.
     #[inline]
     pub(in crate::ring) fn shard_view<'a>(&'a self, cached: &'a CachedShard) -> ShardView<'a> {
-        ShardView { snapshot: self, part: self.layout.shards.members(cached) }
+        ShardView { snapshot: self, members: self.layout.shards.members(cached) }
     }
 }
 
@@ -114,8 +115,7 @@ impl Shard {
     /// As [`Shard::get`].
     #[doc(hidden)]
     pub fn get_with(&self, key: u32, op: Operation, strategy: Strategy) -> Result<ReplicationSet, RingError> {
-        let chosen = self.snapshot.choose_healthy(self.view().topology(), key, op, strategy)?;
-        Ok(self.set(chosen))
+        self.view().choose_with(key, op, strategy).map(|chosen| self.set(chosen))
     }
 
     /// Returns instances that together hold all keys of the shard, like [`Snapshot::get_all`].
@@ -123,7 +123,7 @@ impl Shard {
     /// # Errors
     /// Returns [`RingError`] if no instance in the shard has tokens, or so many are unhealthy that keys may be missing.
     pub fn get_all(&self, op: Operation) -> Result<ReplicationSet, RingError> {
-        let Some(members) = &self.view().part.members else { return self.snapshot.clone().into_all(op) };
+        let Some(members) = self.view().members else { return self.snapshot.clone().into_all(op) };
         let members = members.iter().map(|number| (*number, self.snapshot.at(*number)));
         self.snapshot.choose_all(op, members).map(|chosen| self.set(chosen))
     }
@@ -148,10 +148,8 @@ impl Shard {
     /// Returns `true` if the instance is in the shard.
     #[must_use]
     pub fn contains(&self, id: &str) -> bool {
-        let table = &self.snapshot.layout.table;
-        let Some((place, _)) = table.find(id) else { return false };
-        let members = self.view().part.members.as_ref();
-        members.is_none_or(|members| members.binary_search_by_key(&place, |one| table.place_of(*one) as usize).is_ok())
+        let Some(number) = self.snapshot.number_of(id) else { return false };
+        self.view().ring().is_none_or(|ring| ring.contains(number))
     }
 
     /// Returns the number of instances.
@@ -175,17 +173,19 @@ impl Shard {
     #[inline(always)]
     pub(in crate::ring) fn choose(&self, key: u32, op: Operation) -> Result<SelectedReplicas, RingError> {
         let view = self.view();
-        // See `Snapshot::choose` for why the slow path's result is rewrapped.
-        let chosen = match view.fast_lookup(key, op) {
-            Some(chosen) => chosen,
-            None => view.choose_healthy(key, op)?,
-        };
-        Ok(chosen)
+        match view.members {
+            Some(_) => view.choose_with(key, op, Strategy::Quorum),
+            None => self.snapshot.choose(key, op),
+        }
     }
 
-    /// Returns the shard's tokens and the replicas of each key, regardless of health.
-    pub(in crate::ring) fn topology(&self) -> &Topology {
-        self.view().topology()
+    /// Builds the shard's tokens and the replicas of each key, regardless of health.
+    pub(in crate::ring) fn topology(&self) -> Topology {
+        let layout = &self.snapshot.layout;
+        match self.view().members {
+            Some(members) => Topology::build(&layout.table.part(members), &layout.options, None),
+            None => Topology::build(&layout.table, &layout.options, Some((&layout.topology, &layout.table))),
+        }
     }
 
     #[inline]
@@ -201,7 +201,7 @@ impl Shard {
 
 impl<'a> ShardView<'a> {
     pub(in crate::ring) fn len(self) -> usize {
-        self.part.members.as_ref().map_or(self.snapshot.instances().len(), |members| members.len())
+        self.members.map_or(self.snapshot.instances().len(), <[u32]>::len)
     }
 
     /// Iterates over the instances in id order.
@@ -211,49 +211,34 @@ impl<'a> ShardView<'a> {
 
     #[inline]
     pub(in crate::ring) fn owner_number(self, key: u32, op: Operation) -> Option<u32> {
-        match self.indexed().and_then(|topology| topology.fast_lookup(key)) {
-            Some(([first, ..], _)) if self.snapshot.health.serves(first, op) => Some(first),
-            _ => self.owner_after(key, op),
+        match self.ring() {
+            Some(ring) => ring.first_serving(key, |number| self.snapshot.health.serves(number, op)),
+            None => self.snapshot.owner_number(key, op),
         }
     }
 
     #[inline(never)]
-    fn owner_after(self, key: u32, op: Operation) -> Option<u32> {
-        let any_serving = || (0..self.len()).any(|place| self.snapshot.health.serves(self.number(place), op));
-        self.snapshot.first_serving(self.topology(), key, op, any_serving)
-    }
-
-    #[inline(always)]
-    fn fast_lookup(self, key: u32, op: Operation) -> Option<SelectedReplicas> {
-        let (replicas, width) = self.indexed()?.fast_lookup(key)?;
-        let max_errors = width.checked_sub(self.snapshot.quorum_of(width, width))?;
-        self.snapshot.if_all_serve(replicas, width, max_errors, op)
-    }
-
-    #[inline(never)]
-    fn choose_healthy(self, key: u32, op: Operation) -> Result<SelectedReplicas, RingError> {
-        self.snapshot.choose_healthy(self.topology(), key, op, Strategy::Quorum)
+    fn choose_with(self, key: u32, op: Operation, strategy: Strategy) -> Result<SelectedReplicas, RingError> {
+        let Some(ring) = self.ring() else { return self.snapshot.choose_with(key, op, strategy) };
+        let replicas = ring.replicas(key, op);
+        if replicas.is_empty() {
+            return Err(RingError::Empty);
+        }
+        self.snapshot.choose_healthy(&replicas, op, strategy)
     }
 
     fn number(self, place: usize) -> u32 {
-        match &self.part.members {
+        match self.members {
             Some(members) => members[place],
             None => self.snapshot.layout.table.number_at(place),
         }
     }
 
-    /// Returns the shard's topology if it has an index.
-    #[inline(always)]
-    fn indexed(self) -> Option<&'a Topology> {
-        match self.part.members {
-            Some(_) => self.part.indexed(),
-            None => Some(&self.snapshot.layout.topology),
-        }
-    }
-
-    fn topology(self) -> &'a Topology {
-        let layout = &self.snapshot.layout;
-        layout.shards.topology(self.part, &layout.table, &layout.options, &layout.topology)
+    /// Returns the shard as a ring of its own, or `None` if it is the whole ring.
+    #[inline]
+    fn ring(self) -> Option<ShardRing<'a>> {
+        let layout = &*self.snapshot.layout;
+        Some(ShardRing { whole: &layout.topology, table: &layout.table, members: self.members? })
     }
 }
 

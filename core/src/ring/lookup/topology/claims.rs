@@ -128,6 +128,26 @@ impl Claims {
         self.owned.get(number as usize).is_some_and(|tokens| *tokens > 0)
     }
 
+    /// Returns the number of tokens that the instance owns.
+    pub(super) fn owned(&self, number: u32) -> usize {
+        self.owned.get(number as usize).map_or(0, |tokens| *tokens as usize)
+    }
+
+    /// Returns the owner of a token.
+    pub(super) fn owner(&self, token: u32) -> Option<u32> {
+        self.owners.get(&token).copied()
+    }
+
+    /// Returns `true` if any token has several claimants.
+    pub(super) fn has_conflicts(&self) -> bool {
+        !self.contested.is_empty()
+    }
+
+    /// Returns `true` if the token has several claimants.
+    pub(super) fn is_contested(&self, token: u32) -> bool {
+        self.contested.contains_key(&token)
+    }
+
     /// Iterates over the tokens from `first` on, with their owners.
     pub(super) fn from(&self, first: u32) -> Cursor<'_, u32, u32> {
         self.owners.iter_from(&first)
@@ -142,9 +162,15 @@ impl Claims {
     /// Iterates over the owner of each token, starting after `key` and wrapping around the ring once. Owners may
     /// repeat.
     pub(super) fn owners_after(&self, key: u32) -> impl Iterator<Item = u32> {
+        self.after(key).map(|(_, owner)| owner)
+    }
+
+    /// Iterates over the tokens and their owners, starting after `key` and wrapping around the ring once.
+    #[inline]
+    pub(super) fn after(&self, key: u32) -> impl Iterator<Item = (u32, u32)> {
         let behind = key.checked_add(1).map(|first| self.from(first));
         let before = self.from(0).take_while(move |(token, _)| **token <= key);
-        behind.into_iter().flatten().chain(before).map(|(_, owner)| *owner)
+        behind.into_iter().flatten().chain(before).map(|(token, owner)| (*token, *owner))
     }
 }
 
