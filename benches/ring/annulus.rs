@@ -14,7 +14,9 @@ use anyhow::Result;
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 
-use crate::workload::{HEARTBEAT_TIMEOUT, KEYS, LOOKUPS, SHARD, TENANTS, fresh_keys, tenants};
+use crate::workload::{
+    HEARTBEAT_TIMEOUT, KEYS, LOOKUPS, SHARD, TENANTS, fresh_keys, many_tenants, tenants, unseen_tenants,
+};
 use crate::{Size, partitions};
 
 /// The number of keys in one batch lookup.
@@ -37,7 +39,9 @@ pub(crate) fn measure(size: Size, handle: &RingHandle) -> Result<Value> {
         "get_each": one_lookup(nanos(|| (), |()| look_up_together(&ring))),
         "get_chained": one_lookup(nanos(|| (), |()| look_up_chained(&ring))),
         "healthy_set": nanos(|| (), |()| ring.get_all(Operation::Read)),
-        "shard_chosen": shard_chosen(&ring),
+        "shard_chosen": nanos(unseen_tenants(), |tenant| ring.shuffle_shard(tenant, SHARD)),
+        "few_tenants": random_tenants(Snapshot::build(&desc, &options, now), TENANTS),
+        "many_tenants": random_tenants(Snapshot::build(&desc, &options, now), many_tenants(size.tokens)),
         "batch_100": batch(&ring, 100),
         "batch_5000": batch(&ring, 5000),
         "changed": updates(&ring, &desc, &large_ring::without(&desc, middle), now),
@@ -87,15 +91,19 @@ fn updates(ring: &Snapshot, desc: &Desc, changed: &Desc, now: Duration) -> f64 {
     nanos(|| (), update)
 }
 
-/// Times shard selection, with enough tenants that the cache always misses.
-fn shard_chosen(ring: &Arc<Snapshot>) -> f64 {
-    let tenants = tenants(16 * TENANTS);
-    let mut next = 0;
-    let choose = |(): &mut ()| {
-        next += 1;
-        ring.shuffle_shard(&tenants[next % tenants.len()], SHARD)
+/// Returns the nanoseconds per lookup in the shard of a random one of `count` tenants. Each tenant has had a lookup.
+fn random_tenants(ring: Snapshot, count: u32) -> f64 {
+    let ring = Arc::new(ring);
+    let tenants = tenants(count);
+    let get = |tenant: &str, key: u32| drop(black_box(ring.shuffle_shard(tenant, SHARD).get(key, Operation::Write)));
+    tenants.iter().for_each(|tenant| get(tenant, KEYS));
+    let look_up = |(): &mut ()| {
+        let first = fresh_keys();
+        for key in (first..first + LOOKUPS).map(scramble) {
+            get(&tenants[(scramble(key) % count) as usize], key);
+        }
     };
-    nanos(|| (), choose)
+    nanos(|| (), look_up) / f64::from(LOOKUPS)
 }
 
 /// Times a batch operation over `count` keys. The calls to the keys' owners return immediately.

@@ -14,7 +14,7 @@ use crate::subject::Subject;
 /// The number of calls over which instructions are averaged.
 const COUNTED_CALLS: u32 = 20_000;
 
-/// The number of distinct tenants, as in `dskit-ring-bench -only`. Indexing all tenants' shards is slow under valgrind.
+/// The number of distinct tenants, as in `dskit-ring-bench -only`.
 const COUNTED_TENANTS: usize = 16;
 
 /// The calls that `dskit-ring-bench -only` can make.

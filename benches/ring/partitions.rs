@@ -7,7 +7,7 @@ use annulus_testkit::measure::large_ring::scramble;
 use annulus_testkit::measure::timing::nanos;
 use serde_json::{Value, json};
 
-use crate::workload::{SHARD, TENANTS, tenants};
+use crate::workload::{SHARD, TENANTS, tenants, unseen_tenants};
 
 /// Returns a partition ring with one partition per instance.
 pub(crate) fn desc(instances: &Desc) -> PartitionRingDesc {
@@ -24,14 +24,8 @@ pub(crate) fn desc(instances: &Desc) -> PartitionRingDesc {
 /// Times the selection of shards, and adds the result and a checksum of all tenants' shards to `figures`.
 pub(crate) fn measure(instances: &Desc, figures: &mut Value) {
     let ring = PartitionRing::new(&desc(instances));
-    // There are enough tenants that the cache always misses.
-    let names = tenants(16 * TENANTS);
-    let mut next = 0;
-    let choose = |(): &mut ()| {
-        next += 1;
-        ring.shuffle_shard(&names[next % names.len()], SHARD)
-    };
-    figures["partition_shard_chosen"] = json!(nanos(|| (), choose));
+    let choose = |tenant: &mut String| ring.shuffle_shard(tenant, SHARD);
+    figures["partition_shard_chosen"] = json!(nanos(unseen_tenants(), choose));
     let few = tenants(TENANTS);
     let mut sum = 0_u64;
     for (number, tenant) in (0_u32..).zip(&few) {

@@ -48,6 +48,8 @@ const OPERATIONS: &[(&str, &str, &str)] = &[
     ("healthy_set", "healthy_set", "`Snapshot::get_all`"),
     ("batch_100", "batch_100", "Quorum batch of 100 keys"),
     ("batch_5000", "batch_5000", "Quorum batch of 5,000 keys"),
+    ("few_tenants", "few_tenants", "Lookup in the shard of a random tenant, of 1,000"),
+    ("many_tenants", "many_tenants", "The same of 20,000 tenants, or 10,000 with 512 tokens"),
     ("shard_chosen", "shard_chosen", "Computing a shard of instances"),
     ("partition_shard_chosen", "partition_shard_chosen", "Computing a shard of partitions"),
     ("changed", "changed", "New snapshot after an instance joins or leaves"),

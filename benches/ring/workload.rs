@@ -24,6 +24,20 @@ pub(crate) fn fresh_keys() -> u32 {
     KEYS + rand::random_range(0..1 << 30)
 }
 
+/// Returns a large number of tenants for instances with this many tokens. dskit needs about 700 MiB for their shards.
+pub(crate) const fn many_tenants(tokens: usize) -> u32 {
+    if tokens > 128 { 10_000 } else { 20_000 }
+}
+
+/// Returns a function that generates a new tenant on each call, so that its shard is never cached.
+pub(crate) fn unseen_tenants() -> impl FnMut() -> String {
+    let mut number = TENANTS;
+    move || {
+        number += 1;
+        format!("tenant-{number}")
+    }
+}
+
 pub(crate) fn tenants(count: u32) -> Vec<String> {
     (0..count).map(|number| format!("tenant-{number}")).collect()
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"runtime"
 	"strconv"
 	"strings"
 
@@ -27,6 +28,50 @@ func batch(r *reader, count uint32) float64 {
 	return measure.Nanos(measure.Nothing, func(struct{}) {
 		measure.Check(ring.DoBatchWithOptions(context.Background(), ring.Write, r.ring, all, call, ring.DoBatchOptions{}))
 	})
+}
+
+// manyTenants returns a large number of tenants for instances with this many tokens.
+func manyTenants(tokens int) int {
+	if tokens > 128 {
+		return 10_000
+	}
+	return 20_000
+}
+
+// cacheShards computes the shards of count tenants, and returns their names.
+func cacheShards(r *reader, count int) []string {
+	names := make([]string, count)
+	for i := range names {
+		names[i] = "tenant-" + strconv.Itoa(i)
+		r.ring.ShuffleShard(names[i], shardSize)
+	}
+	return names
+}
+
+// randomTenants returns the nanoseconds per lookup in the cached shard of a random one of count tenants.
+func randomTenants(desc *ring.Desc, count int) float64 {
+	r := newReader(desc)
+	names := cacheShards(r, count)
+	instances, hosts, zones := ring.MakeBuffersForGet()
+	return measure.Nanos(measure.Nothing, func(struct{}) {
+		first := freshKeys()
+		for number := first; number < first+lookups; number++ {
+			key := measure.Scramble(number)
+			shard := r.ring.ShuffleShard(names[measure.Scramble(key)%uint32(count)], shardSize)
+			_, err := shard.Get(key, ring.Write, instances, hosts, zones)
+			measure.Check(err)
+		}
+	}) / lookups
+}
+
+// kibOfShards returns the memory that a ring gains from caching the shards of count tenants.
+func kibOfShards(desc *ring.Desc, count int) float64 {
+	r := newReader(desc)
+	before := heap()
+	cacheShards(r, count)
+	bytes := heap() - before
+	runtime.KeepAlive(r)
+	return bytes / 1024
 }
 
 func chooseShards(figures map[string]float64, desc *ring.Desc, remembering *reader) {

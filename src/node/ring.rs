@@ -46,8 +46,8 @@ use crate::task::watch;
 ///   `migration.shadow_lookups`, which counts all lookups in one place.
 /// - A thread's first lookup after each new snapshot allocates 256 bytes, and may also grow two small tables. Other
 ///   successful key lookups do not allocate, for results of up to 8 instances.
-/// - A tenant's shard also allocates when it is computed, on its first key lookup, and when it becomes busy enough to
-///   be indexed.
+/// - A tenant's shard also allocates when its members are selected, and for the first lookup that involves an instance.
+///   A lookup in a shard of more than 128 instances may allocate.
 /// - A result keeps its snapshot in memory. An idle thread does not.
 /// - A subscriber that enables the `debug` level for any target slows lookups down.
 /// - For the tightest loops, use a [view](Self::view). For many keys in a large ring, use `replicas_of_each` on a
@@ -55,16 +55,12 @@ use crate::task::watch;
 ///
 /// # Cache of shuffle shards
 ///
-/// Each ring limits the memory of its cached shuffle shards. The counts below are approximate, for shards of 15 members
-/// in a ring of 1,000 instances. Any ring change other than a heartbeat empties the cache.
+/// A ring caches only the members of each shard, and a lookup compares their next tokens. Any ring change other than a
+/// heartbeat empties the cache.
 ///
-/// - **Shards found without a lock: 128 MiB**, and never more than 8,192 of them. That is 3,000 shards with 128 tokens
-///   per instance, or 1,000 with 512. Further shards, and all shards with a lookback, are cached behind one lock.
-/// - **Indexes: 64 MiB.** That is 1,500 shards with 128 tokens per instance, or 540 with 512. Lookups in further shards
-///   walk the shard's tokens.
-/// - **Sorted tokens: 256 MiB**, for the shards that have had a key lookup. That is 6,000 shards with 128 tokens per
-///   instance, or 2,000 with 512. Beyond that, the shards behind the lock are evicted unless they were used recently.
-///   The next key lookup in an evicted shard sorts its tokens again, and is much slower than in dskit.
+/// - **Shards without a lookback** are found without a lock. The cache has room for 4,096 shards in 512 KiB, and grows
+///   with the ring's tokens to 65,536 in 8 MiB. Further shards are selected on each request, which takes microseconds.
+/// - **Shards with a lookback** are cached behind one lock, in about 8 MiB. Unused ones are evicted.
 #[derive(Clone)]
 pub struct RingHandle {
     name: Arc<str>,

@@ -1,12 +1,14 @@
-//! Checks that ring lookups allocate only once per snapshot, and that a large ring's snapshot is built off the node's
-//! thread.
+//! Checks that ring lookups allocate only once per snapshot, that tenants take little memory, and that a large ring's
+//! snapshot is built off the node's thread.
 
 #![allow(clippy::unwrap_used)]
 
 use std::hint::black_box;
 use std::sync::Arc;
 
+use annulus::clock::Now;
 use annulus::kv::Value;
+use annulus::ring::{RingOptions, Snapshot};
 use annulus::routing::RouteLayer;
 use annulus::testing::{Cluster, RING};
 use annulus::{Operation, key_hash};
@@ -40,7 +42,7 @@ fn lookups_allocate_only_once_per_snapshot_even_with_a_dead_instance() {
         (counted.count_total, counted.bytes_total)
     };
     let check = |cluster: &Cluster| {
-        // The first pass also computes and indexes the tenant's shard.
+        // The first pass also selects the tenant's shard.
         allocations();
         assert_eq!(allocations(), (0, 0));
         let before = ring.snapshot();
@@ -52,6 +54,28 @@ fn lookups_allocate_only_once_per_snapshot_even_with_a_dead_instance() {
     cluster.kill(4);
     cluster.until("it is unhealthy", || ring.snapshot().healthy_count(Operation::Write) == 4);
     check(&cluster);
+}
+
+#[test]
+fn a_tenant_takes_tens_of_bytes_until_the_cache_of_shards_is_full() {
+    let ring = Arc::new(Snapshot::build(&large_ring::desc(12, 128), &RingOptions::default(), Now::read().unix));
+    let retained_for = |tenants: std::ops::Range<u32>| {
+        let look_up = || {
+            for number in tenants {
+                ring.shuffle_shard(&format!("tenant-{number}"), 3).get(number, Operation::Write).unwrap();
+            }
+        };
+        allocation_counter::measure(look_up).bytes_current
+    };
+    // The first tenants also pay for the cache's slots and for each instance's table.
+    let first = retained_for(0..100);
+    let second = retained_for(100..1100);
+    let filling = retained_for(1100..10_000);
+    let beyond = retained_for(10_000..20_000);
+    assert!((1..=1000 * 40).contains(&second), "{second} bytes for 1,000 tenants");
+    assert!(beyond < 1000, "{beyond} bytes for 10,000 more tenants");
+    let total = first + second + filling + beyond;
+    assert!(total <= 2 * (first + second), "{total} bytes for 20,000 tenants, {} for 1,100", first + second);
 }
 
 /// Returns the number of allocations for a request that `service` serves immediately, after a first one as a warm-up.
