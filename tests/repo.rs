@@ -42,6 +42,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("kv", &["wire", "clock"]),
             ("ring", &["kv", "wire", "clock"]),
             ("sharding", &["ring", "kv", "clock"]),
+            ("rows", &["sharding", "ring", "clock"]),
             ("migration", &["swim", "sharding", "kv", "ring", "wire", "clock", "hash"]),
             ("guide", &["migration", "swim", "ring", "wire", "kv", "clock"]),
             ("inspect", &["migration", "ring", "kv", "clock"]),
@@ -113,7 +114,8 @@ const TOOLS: &[&str] = &[
 
 /// All of `annulus-core`.
 const CORE: &str = "core";
-const CORE_MODULES: &[&str] = &["clock", "wire", "swim", "kv", "ring", "migration", "guide", "sharding", "inspect"];
+const CORE_MODULES: &[&str] =
+    &["clock", "wire", "swim", "kv", "ring", "migration", "guide", "sharding", "rows", "inspect"];
 
 #[test]
 fn modules_import_only_from_lower_layers() {
@@ -230,6 +232,12 @@ fn the_folders_of_the_gossip_store_import_in_one_direction() {
 fn the_folders_of_the_migration_import_in_one_direction() {
     let imports = check_order("core/src", "migration", &MIGRATION_LAYERS);
     assert!(imports > 100, "only {imports} imports were found: the import scanner is probably broken");
+}
+
+#[test]
+fn the_folders_of_replicated_rows_import_in_one_direction() {
+    let imports = check_order("core/src", "rows", &["model", "decisions", "procedures"]);
+    assert!(imports > 30, "only {imports} imports were found: the import scanner is probably broken");
 }
 
 /// The modules of `core/src/guide`, from the bottom. Each may import only those before it.

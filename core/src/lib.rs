@@ -10,6 +10,7 @@
 //! | [`migration`] | the multi store: mirroring, backfill, flip |
 //! | [`guide`] | guided migration: decisions, followers, the leader |
 //! | `inspect` | the verdict on the migration of a Cortex, Mimir, Loki or Tempo fleet; needs the feature `inspect` |
+//! | [`rows`] | replicated rows: layouts, quorums, comparisons |
 //! | [`sharding`] | shard tables: placement, handoff, leases |
 //! | [`swim`] | membership: probes, suspicion, gossip, push/pull |
 //! | [`wire`] | encoding and decoding of memberlist's wire format |
@@ -42,6 +43,7 @@ pub mod plural;
 mod prefetch;
 pub mod rate;
 pub mod ring;
+pub mod rows;
 pub mod sharding;
 pub mod shared_map;
 pub mod swim;

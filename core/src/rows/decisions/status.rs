@@ -1,0 +1,254 @@
+//! The facts about a set of rows that an operator sees.
+
+use serde::{Deserialize, Serialize};
+
+use super::plan::first_layout;
+use super::survey::{Survey, list_causes};
+use crate::plural::count;
+use crate::rows::model::layout::{Layout, Member, ShardSizes};
+use crate::rows::model::message::Failure;
+use crate::rows::model::record::Record;
+use crate::wording::list;
+
+/// The verdict on a set of rows. Displays in lower case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::VariantArray)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+#[non_exhaustive]
+pub enum RowsHealth {
+    /// This node has not found out.
+    Unknown,
+    /// No instance has a layout, so requests fail.
+    Unfounded,
+    /// The rows that the disks had before the founding are being put in place. Requests wait.
+    Founding,
+    /// Every row has all its copies.
+    Healthy,
+    /// Requests succeed, but rows lack a copy.
+    Degraded,
+    /// Requests for some keys fail, or instances belong to different foundings.
+    Failing,
+}
+
+/// The state of a set of replicated rows, as one node sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RowsStatus {
+    /// The name of the ring.
+    pub ring: String,
+    /// The name of the rows.
+    pub name: String,
+    /// The verdict.
+    pub health: RowsHealth,
+    /// The reason for the verdict, and what to do.
+    pub summary: String,
+    /// The number of steps that the fleet has decided.
+    pub step: u64,
+    /// The change that is running.
+    pub change: Option<RowsChange>,
+    /// The members of the installed layout, and then those that only the pending one has.
+    pub members: Vec<RowsMember>,
+    /// The installed shard sizes.
+    pub shard_sizes: ShardSizes,
+    /// Why this node is not ready.
+    pub not_ready: Option<String>,
+    /// Whether this node may stop now, without failing requests or leaving a row with one copy.
+    pub may_stop: bool,
+    /// Whether this node has a disk that must be kept. Only a leave or a drain ends that.
+    pub is_disk_needed: bool,
+    /// The rows that this process has copied from or to other instances, apart from writes.
+    pub rows_copied: u64,
+    /// The rows that this process has removed, because they had moved or expired.
+    pub rows_removed: u64,
+}
+
+/// A change of the layout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RowsChange {
+    /// What changes.
+    pub description: String,
+    /// The rows that the members have copied for it.
+    pub rows_copied: u64,
+    /// The most rows that are left to copy, once they have been counted.
+    pub rows_left: Option<u64>,
+    /// The instances that have not finished copying.
+    pub waits_for: Vec<String>,
+    /// Why the change cannot finish at present.
+    pub obstacle: Option<String>,
+}
+
+/// A member of a layout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RowsMember {
+    /// The instance's id.
+    pub id: String,
+    /// The instance's zone.
+    pub zone: String,
+    /// The id of its disk.
+    pub disk: String,
+    /// Whether only the pending layout has it.
+    pub is_joining: bool,
+    /// Whether only the installed layout has it.
+    pub is_leaving: bool,
+    /// Why it lacks rows or cannot serve them.
+    pub problem: Option<String>,
+    /// Whether it may stop now, because all members in the other domains have their rows.
+    pub may_stop: bool,
+}
+
+impl RowsStatus {
+    /// Returns the status of the fleet, with the fields about this node as on a gateway.
+    #[must_use]
+    pub fn of(ring: &str, name: &str, survey: &Survey) -> Self {
+        let mut status = Self {
+            ring: ring.to_owned(),
+            name: name.to_owned(),
+            health: RowsHealth::Unknown,
+            summary: survey.why_no_record(),
+            step: 0,
+            change: None,
+            members: Vec::new(),
+            shard_sizes: ShardSizes::default(),
+            not_ready: None,
+            may_stop: true,
+            is_disk_needed: false,
+            rows_copied: 0,
+            rows_removed: 0,
+        };
+        if let Some(record) = &survey.record {
+            status.step = record.stamp.step.number;
+            status.change = record.pending.as_ref().map(|pending| change(survey, record, pending));
+            status.members = members(survey, record);
+            status.shard_sizes.clone_from(&record.installed.shard_sizes);
+            status.judge(survey, record);
+        } else if survey.is_unfounded() {
+            status.health = RowsHealth::Unfounded;
+            status.summary = founding_advice(ring, name, survey);
+        }
+        status
+    }
+
+    fn judge(&mut self, survey: &Survey, record: &Record) {
+        let Self { ring, name, .. } = self;
+        let foreign = survey.failures.iter().filter(|(_, failure)| **failure == Failure::OtherFounding);
+        let foreign: Vec<&String> = foreign.map(|(id, _)| id).collect();
+        let failing = record.layouts().find(|layout| !layout.has_quorum(|disk| survey.works(disk)));
+        let installed = self.members.iter().filter(|member| !member.is_joining);
+        let problems: Vec<_> = installed.filter_map(|member| Some((&member.id, member.problem.as_ref()?))).collect();
+
+        if !foreign.is_empty() {
+            self.health = RowsHealth::Failing;
+            self.summary = format!(
+                "the rows were founded twice, and these instances belong to the other founding: {}. Stop the \
+                 instances of one founding, remove their records but not their rows, and start them again",
+                list(foreign, 5)
+            );
+        } else if let Some(layout) = failing {
+            self.health = RowsHealth::Failing;
+            self.summary = format!(
+                "requests can fail, because members are missing in several domains: {}. Start them with their disks. \
+                 If those are lost for good, run `annulus rows accept-loss {ring} {name} DISK...`",
+                survey.outages(layout)
+            );
+        } else if !record.is_open {
+            self.health = RowsHealth::Founding;
+            self.summary = survey.obstacle().unwrap_or_else(|| "the rows are being put in place".to_owned());
+        } else if !problems.is_empty() {
+            self.health = RowsHealth::Degraded;
+            self.summary = format!("rows lack a copy: {}", list_causes(problems));
+        } else {
+            self.health = RowsHealth::Healthy;
+            let members = count(record.installed.members.len(), "member");
+            self.summary = format!("every row has {} copies, among {members}", record.installed.replication.factor);
+        }
+    }
+}
+
+/// Tells the operator of a fleet without a layout what to do.
+pub(crate) fn founding_advice(ring: &str, name: &str, survey: &Survey) -> String {
+    let obstacle = first_layout(survey, ShardSizes::default()).err();
+    format!(
+        "no instance has a layout. If the service had rows, attach its disks. If it is new or newly ported, run \
+         `annulus rows found {ring} {name}` or call `Replicated::found`, once{}",
+        obstacle.map(|obstacle| format!(". That cannot succeed yet: {obstacle}")).unwrap_or_default()
+    )
+}
+
+fn members(survey: &Survey, record: &Record) -> Vec<RowsMember> {
+    let joining = record.latest().members.iter().filter(|(_, member)| !record.installed.names(member.disk));
+    let describe = |(id, member): (&String, &Member)| RowsMember {
+        id: id.clone(),
+        zone: member.zone.clone(),
+        disk: member.disk.to_string(),
+        is_joining: !record.installed.names(member.disk),
+        is_leaving: !record.latest().names(member.disk),
+        problem: problem(survey, record, id, member),
+        may_stop: false,
+    };
+    let all = record.installed.members.iter().chain(joining);
+    let mut members: Vec<RowsMember> = all.clone().map(describe).collect();
+
+    let troubled: Vec<_> = all.clone().zip(&members).filter(|(_, status)| status.problem.is_some()).collect();
+    let troubled: Vec<_> = troubled.into_iter().map(|((_, member), _)| member.disk).collect();
+    for ((_, member), status) in all.zip(&mut members) {
+        let remains = |disk| disk != member.disk && !troubled.contains(&disk);
+        status.may_stop = record.layouts().all(|layout| !layout.names(member.disk) || layout.has_quorum(remains));
+    }
+    members
+}
+
+fn problem(survey: &Survey, record: &Record, id: &str, member: &Member) -> Option<String> {
+    if let Some(outage) = survey.outage(id, member) {
+        return Some(outage.to_string());
+    }
+    let report = survey.reports.get(id)?;
+    if let Some(row) = &report.unreadable {
+        return Some(format!("it cannot read {row}"));
+    }
+    let is_behind = record.installed.names(member.disk) && (!report.has_rows || report.lacks_copies);
+    is_behind.then(|| report.obstacle.clone().unwrap_or_else(|| "it is catching up".to_owned()))
+}
+
+fn change(survey: &Survey, record: &Record, pending: &Layout) -> RowsChange {
+    let mut change = RowsChange {
+        description: describe(&record.installed, pending),
+        rows_copied: 0,
+        rows_left: Some(0),
+        waits_for: Vec::new(),
+        obstacle: survey.obstacle(),
+    };
+    for (id, member) in &pending.members {
+        let report = survey.report_of(member.disk);
+        let progress = report.map(|report| report.progress).unwrap_or_default();
+        change.rows_copied = change.rows_copied.saturating_add(progress.copied);
+        if !report.is_some_and(|report| report.has_pulled) {
+            let left = progress.total.map(|total| total.saturating_sub(progress.copied));
+            change.rows_left = change.rows_left.zip(left).map(|(sum, left)| sum.saturating_add(left));
+            change.waits_for.push(id.clone());
+        }
+    }
+    change
+}
+
+fn describe(before: &Layout, after: &Layout) -> String {
+    let mut parts = Vec::new();
+    for (id, member) in &after.members {
+        match before.members.get(id) {
+            None => parts.push(format!("{id} joins")),
+            Some(earlier) if earlier.disk != member.disk => parts.push(format!("{id} fills a new disk")),
+            Some(earlier) if earlier != member => parts.push(format!("{id} has another address, zone or tokens")),
+            Some(_) => {}
+        }
+    }
+    let leaving = before.members.keys().filter(|id| !after.members.contains_key(*id));
+    parts.extend(leaving.map(|id| format!("{id} leaves")));
+    if before.shard_sizes != after.shard_sizes {
+        parts.push("shard sizes change".to_owned());
+    }
+    if before.replication != after.replication {
+        parts.push("the ring's settings change".to_owned());
+    }
+    list(parts, 10)
+}

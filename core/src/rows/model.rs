@@ -1,0 +1,10 @@
+//! The plain data of replicated rows.
+
+pub mod encoding;
+pub mod error;
+pub mod layout;
+pub mod message;
+pub mod record;
+pub mod row;
+pub mod selection;
+pub mod view;

@@ -1,0 +1,256 @@
+//! The messages between the nodes of one set of rows. This is a wire format.
+
+#![allow(missing_docs, reason = "the fields that need an explanation have one")]
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::encoding::Entry;
+use super::layout::{DiskId, Member, Replication};
+use super::record::{Record, Stamp};
+use super::row::{RowKey, ScannedRow};
+use super::selection::{Position, Selection};
+use crate::wording::shorten;
+
+/// The maximum size of an encoded record, in bytes.
+pub const MAX_RECORD: usize = 4 << 20;
+
+/// The maximum size of an encoded [`Request`] or [`Response`], in bytes: a record, a page and the largest row.
+pub const MAX_MESSAGE: usize = 12 << 20;
+
+/// The receiver of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The instance that has this id in the caller's ring.
+    Instance(Arc<str>),
+    /// The process that has this disk. It is at the address of `id` in the caller's ring, or at `addr`.
+    Member { id: Arc<str>, disk: DiskId, addr: Arc<str> },
+}
+
+impl Target {
+    /// Returns the id of the instance.
+    #[must_use]
+    pub const fn id(&self) -> &Arc<str> {
+        let (Self::Instance(id) | Self::Member { id, .. }) = self;
+        id
+    }
+
+    pub(crate) const fn disk(&self) -> Option<DiskId> {
+        match self {
+            Self::Instance(_) => None,
+            Self::Member { disk, .. } => Some(*disk),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    /// The only disk that may respond.
+    pub disk: Option<DiskId>,
+    /// The caller's record.
+    pub stamp: Option<Stamp>,
+    /// That record, if the receiver has said that it is behind.
+    pub record: Option<ByteBuf>,
+    pub body: Body,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Response {
+    /// The record that the replica had saved after it had done the work.
+    pub stamp: Option<Stamp>,
+    /// That record, if the caller is behind.
+    pub record: Option<ByteBuf>,
+    pub result: Result<Reply, Failure>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Body {
+    Put {
+        tenant: String,
+        rows: Vec<Entry>,
+    },
+    /// Asks for a page of the keys from `from`, and below `until`.
+    Read {
+        tenant: String,
+        from: RowKey,
+        until: Option<RowKey>,
+        limit: usize,
+    },
+    /// Asks for a [`Report`], and says whether writes to the receiver have failed.
+    Probe {
+        has_missed_writes: bool,
+    },
+    /// Says that these members may be removed while they do not respond.
+    Dismiss(BTreeSet<DiskId>),
+    /// Asks for a promise, or to accept a next record.
+    Vote {
+        ballot: Ballot,
+        next: Option<Box<Record>>,
+    },
+    Compare(Box<Comparison>),
+    /// Asks for the number of selected rows in one page.
+    Count {
+        selection: Selection,
+        from: Position,
+    },
+    /// Asks which of these versions the receiver lacks.
+    Confirm {
+        tenant: String,
+        salt: u64,
+        versions: Vec<Version>,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    Done,
+    /// All stored rows up to `next`, which is `None` at the end.
+    Rows {
+        rows: Vec<ScannedRow<Entry>>,
+        next: Option<RowKey>,
+    },
+    Report(Box<Report>),
+    /// The highest ballot that the voter has promised, and the last proposal that it has accepted.
+    Vote {
+        promised: Ballot,
+        accepted: Option<Box<Proposal>>,
+    },
+    Differences(Page),
+    Count {
+        rows: u64,
+        next: Option<Position>,
+    },
+    Lacking(BTreeSet<RowKey>),
+}
+
+/// The reason why a request has no reply.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Failure {
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("its store fails: {0}")]
+    Store(String),
+    #[error("{0}")]
+    BadRow(String),
+    #[error("it has another disk")]
+    OtherDisk,
+    #[error("it belongs to another founding")]
+    OtherFounding,
+    #[error("it lacks the record")]
+    Behind,
+    #[error("the layout has changed")]
+    Outdated,
+}
+
+impl Failure {
+    pub(crate) fn store(error: impl Display) -> Self {
+        Self::Store(shorten(&format!("{error:#}"), 500))
+    }
+
+    pub(crate) fn bad_row(tenant: &str, key: &RowKey, reason: &str) -> Self {
+        Self::BadRow(format!("row {key} of tenant {:?}: {}", shorten(tenant, 100), shorten(reason, 500)))
+    }
+
+    pub(crate) fn unexpected_reply() -> Self {
+        Self::Unreachable("its reply does not fit the request".to_owned())
+    }
+}
+
+/// Asks for the selected rows from `from`, and below `until`, whose digests the caller lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Comparison {
+    pub selection: Selection,
+    pub from: Position,
+    pub until: Option<Position>,
+    /// The rows that have expired by this time are left out.
+    pub cutoff: Duration,
+    pub salt: u64,
+    pub digests: BTreeSet<u64>,
+}
+
+/// Rows of several tenants, in order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page {
+    pub tenants: Vec<TenantRows>,
+    /// The description of a row that is missing here, because it cannot be read.
+    pub unreadable: Option<String>,
+    /// Where the next page begins, or `None` at the end.
+    pub next: Option<Position>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TenantRows {
+    pub tenant: String,
+    pub rows: Vec<Entry>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Version {
+    pub key: RowKey,
+    pub digest: u64,
+}
+
+/// The rank of an attempt to decide a step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Ballot {
+    pub round: u64,
+    /// A random number, which makes the ballot unique.
+    pub proposer: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Proposal {
+    pub ballot: Ballot,
+    pub next: Record,
+}
+
+/// What an instance wants of the next layout.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Wish {
+    /// No change, or it does not know its tokens yet.
+    Keep,
+    /// To be this member. The offer holds only for the step after the present one.
+    Join(Member),
+    /// To be no member. If it `has_offered` to join at this step, it needs another step to void that offer.
+    Leave { has_offered: bool },
+}
+
+/// The state of an instance, at the step of its response.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Report {
+    pub disk: DiskId,
+    pub wish: Wish,
+    /// The settings in its configuration.
+    pub replication: Replication,
+    /// Whether it has pulled for the pending layout.
+    pub has_pulled: bool,
+    /// Whether it has compared its keys in the installed layout with a quorum since it started.
+    pub has_rows: bool,
+    /// Whether it may have missed writes since then.
+    pub lacks_copies: bool,
+    /// Whether it has removed the rows that are not its own.
+    pub has_swept: bool,
+    pub store_failure: Option<String>,
+    /// The description of a row on its disk that cannot be read.
+    pub unreadable: Option<String>,
+    /// Why its last pull, repair or sweep failed.
+    pub obstacle: Option<String>,
+    pub progress: Progress,
+    /// The members that have said that they leave, or were forgotten.
+    pub dismissed: BTreeSet<DiskId>,
+    /// Its time since the Unix epoch.
+    pub clock: Duration,
+}
+
+/// How far a pull has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Progress {
+    pub copied: u64,
+    /// The number of rows that the member gains, once the sources have counted them.
+    pub total: Option<u64>,
+}

@@ -1,0 +1,178 @@
+//! The one comparison that moves rows, fills empty disks and repairs missed writes.
+//!
+//! The receiver sends the digests of a page of its own rows. The source responds with its rows in the same span that
+//! have other digests. Neither keeps state between pages, so a comparison survives crashes and needs no time limit.
+//! Sources are asked one after another, so that each row is copied once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+
+use super::Rows;
+use super::exchange::id_of;
+use super::replica::Replica;
+use crate::rows::decisions::survey::list_causes;
+use crate::rows::model::layout::DiskId;
+use crate::rows::model::message::{Body, Comparison, Failure, Page, Reply};
+use crate::rows::model::selection::{Position, Selection};
+use crate::rows::model::view::View;
+
+/// The time limit for one page.
+pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The reason for a comparison.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// To get the keys whose replicas the pending layout changes.
+    Pull,
+    /// To get the keys of the installed layout.
+    Repair,
+}
+
+impl Rows {
+    /// Copies the rows that this replica lacks from the members of the installed layout.
+    ///
+    /// # Errors
+    /// Returns the causes if that has not succeeded with a quorum, or with every member during a founding.
+    pub(super) async fn compare(&self, replica: &Replica, view: &View, purpose: Purpose) -> Result<(), String> {
+        let own = replica.disk_id();
+        let record = &view.record;
+        let mut compared = BTreeSet::from([own]);
+        let mut causes = BTreeMap::new();
+        for source in self.sources(replica, view) {
+            // A quorum has every acknowledged row. A repair also spreads the writes that failed halfway.
+            if purpose == Purpose::Pull && record.has_quorum(|disk| compared.contains(&disk)) {
+                break;
+            }
+            match self.compare_with(replica, view, purpose, source).await {
+                Ok(unreadable) => {
+                    compared.insert(source);
+                    // An unreadable row may be the acknowledged one, so a pull needs a quorum without its disk.
+                    for (disk, row) in unreadable.into_iter().filter(|_| purpose == Purpose::Pull) {
+                        compared.remove(&disk);
+                        causes.insert(id_of(view, disk), format!("it cannot read {row}"));
+                    }
+                }
+                Err(failure) => drop(causes.insert(id_of(view, source), failure.to_string())),
+            }
+        }
+        let is_enough = match record.is_open || purpose == Purpose::Pull {
+            true => record.has_quorum(|disk| compared.contains(&disk)),
+            false => record.installed.members.values().all(|member| compared.contains(&member.disk)),
+        };
+        if is_enough {
+            return Ok(());
+        }
+        let survey = self.survey();
+        for (id, member) in record.installed.members.iter().filter(|(_, member)| !compared.contains(&member.disk)) {
+            let outage = || survey.outage(id, member).unwrap_or(Failure::Behind).to_string();
+            causes.entry(id).or_insert_with(outage);
+        }
+        Err(format!("it cannot copy rows from {}", list_causes(causes)))
+    }
+
+    /// Returns the other members of the installed layout that respond, by zone, beginning with this one's.
+    fn sources(&self, replica: &Replica, view: &View) -> Vec<DiskId> {
+        let own = replica.disk_id();
+        let own_zone = view.record.latest().members.get(&replica.id).map(|member| &member.zone);
+        let survey = self.survey();
+        let members = view.record.installed.members.values();
+        let mut sources: Vec<_> = members.filter(|member| member.disk != own && survey.responds(member.disk)).collect();
+        sources.sort_by_key(|member| (Some(&member.zone) != own_zone, &member.zone));
+        sources.into_iter().map(|member| member.disk).collect()
+    }
+
+    /// Copies from one source. Returns an unreadable row of each of the two disks that has any.
+    async fn compare_with(
+        &self,
+        replica: &Replica,
+        view: &View,
+        purpose: Purpose,
+        source: DiskId,
+    ) -> Result<BTreeMap<DiskId, String>, Failure> {
+        let receiver = replica.disk_id();
+        let selection = match purpose {
+            Purpose::Pull => Selection::Changing { receiver, source },
+            Purpose::Repair => Selection::Shared { receiver, source },
+        };
+        let mut unreadable = BTreeMap::new();
+        let mut refusal = None;
+        let mut next = Some(Position::default());
+        while let Some(from) = next {
+            let began = self.now();
+            let own = replica.walk(view, &selection, from.clone(), None).await?;
+            let salt = self.host.random();
+            let digests =
+                own.tenants.iter().flat_map(|part| part.rows.iter().map(|row| row.digest(&part.tenant, salt)));
+            let comparison = Comparison {
+                selection: selection.clone(),
+                from: from.clone(),
+                digests: digests.collect(),
+                until: own.next,
+                cutoff: self.survey().cutoff(),
+                salt,
+            };
+            let reply = self.ask(view, source, &Body::Compare(Box::new(comparison)), began + PAGE_TIMEOUT).await?;
+            let page = match reply {
+                Reply::Differences(page) if page.next.as_ref().is_none_or(|next| *next > from) => page,
+                _ => return Err(Failure::unexpected_reply()),
+            };
+            for merged in join_all(page.tenants.iter().map(|part| replica.merge(&part.tenant, &part.rows))).await {
+                match merged {
+                    // The other rows are still copied.
+                    Err(failure @ Failure::BadRow(_)) => refusal = Some(failure),
+                    other => other?,
+                }
+            }
+            replica.state.lock().rows_copied += page.rows();
+            let pulled = if purpose == Purpose::Pull { page.rows() } else { 0 };
+            replica.update_at(view, |state| state.upkeep.progress.copied += pulled)?;
+            unreadable.extend(own.unreadable.map(|row| (receiver, row)));
+            unreadable.extend(page.unreadable.map(|row| (source, row)));
+            next = page.next;
+            self.rest_since(began).await;
+        }
+        refusal.map_or(Ok(unreadable), Err)
+    }
+
+    /// Asks the sources how many rows this replica gains, and records that for the status.
+    pub(super) async fn count_gained(&self, replica: &Replica, view: &View) -> Result<(), Failure> {
+        let receiver = replica.disk_id();
+        let sources = BTreeSet::from_iter(self.sources(replica, view));
+        let mut total: u64 = 0;
+        for source in sources.iter().copied() {
+            let selection = Selection::Gained { receiver, source, sources: sources.clone() };
+            let mut from = Some(Position::default());
+            while let Some(position) = from {
+                let began = self.now();
+                let count = Body::Count { selection: selection.clone(), from: position };
+                let Reply::Count { rows, next } = self.ask(view, source, &count, began + PAGE_TIMEOUT).await? else {
+                    return Err(Failure::unexpected_reply());
+                };
+                total = total.saturating_add(rows);
+                from = next;
+                self.rest_since(began).await;
+            }
+        }
+        replica.update_at(view, |state| state.upkeep.progress.total = Some(total))
+    }
+
+    /// Pauses for as long as a page has taken, which leaves at least half of the disks' time to requests.
+    pub(super) async fn rest_since(&self, began: Instant) {
+        self.host.sleep(self.now() - began).await;
+    }
+}
+
+impl Replica {
+    /// Returns the rows of a comparison that the receiver lacks.
+    pub(super) async fn differences(&self, view: &View, comparison: Comparison) -> Result<Page, Failure> {
+        let Comparison { selection, from, until, cutoff, salt, digests } = comparison;
+        let mut page = self.walk(view, &selection, from, until.as_ref()).await?;
+        page.tenants.retain_mut(|part| {
+            part.rows.retain(|row| !row.has_expired(cutoff) && !digests.contains(&row.digest(&part.tenant, salt)));
+            !part.rows.is_empty()
+        });
+        Ok(page)
+    }
+}

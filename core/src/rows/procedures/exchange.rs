@@ -1,0 +1,78 @@
+//! One request to one instance. Whichever side is behind gets the other's record.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use serde_bytes::ByteBuf;
+
+use super::Rows;
+use crate::rows::decisions::saved::supersedes;
+use crate::rows::model::layout::DiskId;
+use crate::rows::model::message::{Body, Failure, Reply, Request, Target};
+use crate::rows::model::view::View;
+
+impl Rows {
+    /// Returns the reply of an instance that had saved exactly the record `view`, both before and after its work.
+    ///
+    /// [`Failure::Outdated`] means that it has a later one, which this node then knows. It has still stored the rows of
+    /// a put.
+    pub(super) async fn exchange(
+        &self,
+        view: Option<&View>,
+        to: &Target,
+        body: &Body,
+        deadline: Instant,
+    ) -> Result<Reply, Failure> {
+        let stamp = view.map(View::stamp);
+        let send = |record| {
+            let request = Request { disk: to.disk(), stamp, record, body: body.clone() };
+            self.host.send(to, request, self.time_until(deadline))
+        };
+        let mut response = send(None).await.map_err(Failure::Unreachable)?;
+        if response.result == Err(Failure::Behind) {
+            let record = view.map(|view| ByteBuf::from(view.encoded.clone()));
+            response = send(record).await.map_err(Failure::Unreachable)?;
+        }
+        if let (Some(theirs), Some(record)) = (response.stamp, &response.record)
+            && supersedes(theirs, self.view().as_deref().map(View::stamp))
+        {
+            self.adopt(&decode(record)?);
+        }
+        let reply = response.result?;
+        if response.stamp == stamp { Ok(reply) } else { Err(Failure::Outdated) }
+    }
+
+    /// Like [`Rows::exchange`], for a member of `view`.
+    pub(super) async fn ask(
+        &self,
+        view: &View,
+        disk: DiskId,
+        body: &Body,
+        deadline: Instant,
+    ) -> Result<Reply, Failure> {
+        let target = view.targets().get(&disk).ok_or(Failure::OtherDisk)?;
+        self.exchange(Some(view), target, body, deadline).await
+    }
+
+    /// Uses a record for this node's requests, if it is later. The next survey passes it on.
+    pub(super) fn adopt(&self, view: &Arc<View>) {
+        let mut caller = self.caller.lock();
+        if supersedes(view.stamp(), caller.view.as_deref().map(View::stamp)) {
+            caller.view = Some(view.clone());
+            caller.missed.retain(|disk| view.record.names(*disk));
+            drop(caller);
+            self.changed.notify_waiters();
+            self.wake();
+        }
+    }
+}
+
+/// Decodes a peer's record.
+pub(super) fn decode(record: &[u8]) -> Result<Arc<View>, Failure> {
+    View::decode(record).map_err(|reason| Failure::Unreachable(format!("the record is invalid: {reason}")))
+}
+
+/// Returns the id of the member that has a disk.
+pub(super) fn id_of(view: &View, disk: DiskId) -> &str {
+    view.targets().get(&disk).map_or("", |target| target.id())
+}

@@ -1,0 +1,182 @@
+//! Sends a request to the replicas of both layouts, and repeats it until enough have replied at one step.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::{BoxFuture, Either, select};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+
+use super::Rows;
+use super::exchange::id_of;
+use crate::backoff::Backoff;
+use crate::rows::Rule;
+use crate::rows::decisions::status::founding_advice;
+use crate::rows::decisions::survey::list_causes;
+use crate::rows::model::error::{RowsError, RowsErrorKind as Kind};
+use crate::rows::model::layout::DiskId;
+use crate::rows::model::message::{Body, Failure, Reply};
+use crate::rows::model::view::{Need, Shards, TenantShard, View};
+
+/// The pauses before a member is asked again.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
+
+/// What one attempt sends, and which replies it needs.
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) bodies: BTreeMap<DiskId, Body>,
+    pub(super) needs: BTreeSet<Need>,
+}
+
+/// The replies of one attempt, and the calls that are still running.
+pub(super) struct Gathered {
+    pub(super) view: Arc<View>,
+    pub(super) replies: BTreeMap<DiskId, Reply>,
+    pub(super) failures: BTreeMap<DiskId, Failure>,
+    pub(super) calls: FuturesUnordered<BoxFuture<'static, Call>>,
+    /// Why the attempt has not met its needs.
+    pub(super) error: Option<RowsError>,
+}
+
+/// A call that has ended.
+pub(super) struct Call {
+    pub(super) disk: DiskId,
+    pub(super) result: Result<Reply, Failure>,
+    body: Body,
+    retry: Backoff,
+}
+
+impl Rows {
+    /// Returns the last attempt. Once that has met its needs, it waits for further members only while `wants_more`
+    /// returns `true`.
+    pub(super) async fn gather(
+        self: &Arc<Self>,
+        deadline: Instant,
+        plan: &(dyn Fn(&View) -> Plan + Sync),
+        wants_more: &(dyn Fn(&Gathered) -> bool + Sync),
+    ) -> Result<Gathered, RowsError> {
+        'attempts: loop {
+            let view = self.open_view(deadline).await?;
+            let Plan { bodies, needs } = plan(&view);
+            let asked = bodies.len();
+            let calls = bodies.into_iter().map(|(disk, body)| self.call(&view, disk, body, None, deadline)).collect();
+            let mut gathered = Gathered {
+                view: view.clone(),
+                replies: BTreeMap::new(),
+                failures: BTreeMap::new(),
+                calls,
+                error: None,
+            };
+            let mut superseded = pin!(self.until_superseded(&view));
+            let is_met = |counts: &dyn Fn(DiskId) -> bool| needs.iter().all(|need| need.is_met(counts));
+            loop {
+                let call = match select(gathered.calls.next(), superseded.as_mut()).await {
+                    Either::Left((call, _)) => call,
+                    Either::Right(_) => continue 'attempts,
+                };
+                let has_ended = call.is_none();
+                if let Some(call) = call {
+                    self.note(&mut gathered, call, deadline);
+                }
+                let has_heard_all = gathered.replies.len() + gathered.failures.len() == asked;
+                if is_met(&|disk| gathered.replies.contains_key(&disk)) && (has_heard_all || !wants_more(&gathered)) {
+                    return Ok(gathered);
+                }
+                // Waiting helps neither a bad row nor a failing store, unless their layout can still be abandoned.
+                let may_reply =
+                    |disk| !matches!(gathered.failures.get(&disk), Some(Failure::Store(_) | Failure::BadRow(_)));
+                if has_ended || (view.record.pending.is_none() && !is_met(&may_reply)) {
+                    return Ok(Gathered { error: Some(self.failure_of(&gathered)), ..gathered });
+                }
+            }
+        }
+    }
+
+    /// Iterates over the shards of which a request needs a majority.
+    pub(super) fn shards_to_ask<'a>(&self, shards: &'a Shards<'a>) -> impl Iterator<Item = &'a TenantShard<'a>> {
+        shards.both().take(if self.host.omits(Rule::BothLayouts) { 1 } else { 2 })
+    }
+
+    /// Waits until this node knows a later record than `view`.
+    pub(super) async fn until_superseded(&self, view: &View) {
+        self.until(|caller| caller.view.as_ref().filter(|latest| latest.stamp() != view.stamp()).map(drop)).await;
+    }
+
+    /// `retry` is given if the call repeats a failed one.
+    fn call(
+        self: &Arc<Self>,
+        view: &Arc<View>,
+        disk: DiskId,
+        body: Body,
+        retry: Option<Backoff>,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Call> {
+        let rows = self.clone();
+        let view = view.clone();
+        let call = async move {
+            let mut backoff = retry.unwrap_or(RETRY);
+            if retry.is_some() {
+                rows.host.sleep(backoff.next_delay()).await;
+            }
+            Call { disk, result: rows.ask(&view, disk, &body, deadline).await, body, retry: backoff }
+        };
+        call.boxed()
+    }
+
+    /// Records the result of a call, and repeats a failed one if there is time.
+    fn note(self: &Arc<Self>, gathered: &mut Gathered, call: Call, deadline: Instant) {
+        let Call { disk, result, body, retry } = call;
+        match result {
+            Ok(reply) => {
+                gathered.failures.remove(&disk);
+                gathered.replies.insert(disk, reply);
+            }
+            Err(failure) => {
+                // A second failure means that the others are not enough, perhaps because this node's record is old.
+                if gathered.failures.insert(disk, failure).is_some() || self.survey().works(disk) {
+                    self.wake();
+                }
+                let mut next = retry;
+                if next.next_delay() < self.time_until(deadline) {
+                    gathered.calls.push(self.call(&gathered.view, disk, body, Some(retry), deadline));
+                }
+            }
+        }
+    }
+
+    fn failure_of(&self, gathered: &Gathered) -> RowsError {
+        let is_bad_row = gathered.failures.values().any(|failure| matches!(failure, Failure::BadRow(_)));
+        let causes = gathered.failures.iter().map(|(disk, failure)| (id_of(&gathered.view, *disk), failure));
+        let text = format!("too few replicas succeeded: {}", list_causes(causes));
+        self.error(if is_bad_row { Kind::BadRow } else { Kind::Unavailable }, &text)
+    }
+
+    pub(super) fn error(&self, kind: Kind, text: &str) -> RowsError {
+        RowsError::new(kind, format!("rows {}: {text}", self.settings.name))
+    }
+
+    /// Waits for a record that serves requests.
+    async fn open_view(&self, deadline: Instant) -> Result<Arc<View>, RowsError> {
+        let open = || self.view().filter(|view| view.record.is_open);
+        if let Some(view) = open() {
+            return Ok(view);
+        }
+        let is_hopeless = async { while !self.next_survey().await.is_unfounded() || self.settings.founds_by_itself {} };
+        let opened = self.until(|caller| caller.view.as_ref().filter(|view| view.record.is_open).map(drop));
+        self.within(self.time_until(deadline), select(pin!(opened), pin!(is_hopeless))).await;
+
+        let survey = self.survey();
+        open().ok_or_else(|| match &survey.record {
+            Some(_) => {
+                let cause = survey.obstacle().unwrap_or_else(|| "the rows are being put in place".to_owned());
+                self.error(Kind::Unfounded, &format!("the founding has not finished: {cause}"))
+            }
+            None if survey.is_unfounded() => {
+                self.error(Kind::Unfounded, &founding_advice(&self.settings.ring, &self.settings.name, &survey))
+            }
+            None => self.error(Kind::Unavailable, &survey.why_no_record()),
+        })
+    }
+}

@@ -1,0 +1,173 @@
+//! Reads rows from a majority of their replicas, and merges their versions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt as _, StreamExt as _};
+
+use super::Rows;
+use super::exchange::id_of;
+use super::gather::{Gathered, Plan};
+use crate::rows::model::encoding::{Entry, expiry};
+use crate::rows::model::error::{RowsError, RowsErrorKind as Kind};
+use crate::rows::model::layout::DiskId;
+use crate::rows::model::message::{Body, Failure, Reply};
+use crate::rows::model::row::{Row, RowKey, ScannedRow, UnreadableRow};
+use crate::rows::model::view::View;
+use crate::sharding::frame::from_payload;
+
+/// The number of rows for which a scan asks each member at a time.
+const SCAN_LIMIT: usize = 256;
+
+/// The keys of one read.
+#[derive(Clone)]
+struct Span {
+    tenant: String,
+    from: RowKey,
+    /// The first key beyond the span. If it is given, all keys of the span have the same ring key.
+    until: Option<RowKey>,
+    limit: usize,
+}
+
+/// The versions of each key in one page of a read.
+struct Versions {
+    rows: BTreeMap<RowKey, Result<Vec<Vec<u8>>, String>>,
+    next: Option<RowKey>,
+}
+
+impl Rows {
+    /// Returns the merged versions of a row, unless it has none or has expired.
+    ///
+    /// # Errors
+    /// Fails if no majority of the replicas responds in time with a version that can be decoded.
+    pub async fn get<R: Row>(
+        self: &Arc<Self>,
+        tenant: &str,
+        key: RowKey,
+        timeout: Duration,
+    ) -> Result<Option<R>, RowsError> {
+        let span = Span { tenant: tenant.to_owned(), until: Some(key.successor()), from: key, limit: 1 };
+        let page = self.read_page(&span, timeout).boxed().await?;
+        self.merge_page(tenant, page).pop().transpose()
+    }
+
+    /// Returns the rows of a tenant, or of one of its groups, in the order of their keys. `timeout` limits each page.
+    ///
+    /// An error of the kind [`Kind::BadRow`] stands for one row. Any other ends the stream.
+    pub fn scan<R: Row>(
+        self: &Arc<Self>,
+        tenant: &str,
+        group: Option<&str>,
+        timeout: Duration,
+    ) -> BoxStream<'static, Result<R, RowsError>> {
+        let first = Span {
+            tenant: tenant.to_owned(),
+            from: group.map(|group| RowKey::in_group(group, [])).unwrap_or_default(),
+            until: group.map(RowKey::after_group),
+            limit: SCAN_LIMIT,
+        };
+        let this = self.clone();
+        let pages = stream::unfold(Some(first), move |span| {
+            let this = this.clone();
+            async move {
+                let span = span?;
+                Some(match this.read_page(&span, timeout).boxed().await {
+                    Ok(mut page) => {
+                        let next = page.next.take().map(|from| Span { from, ..span.clone() });
+                        (this.merge_page(&span.tenant, page), next)
+                    }
+                    Err(error) => (vec![Err(error)], None),
+                })
+            }
+        });
+        pages.flat_map(stream::iter).boxed()
+    }
+
+    fn merge_page<R: Row>(&self, tenant: &str, page: Versions) -> Vec<Result<R, RowsError>> {
+        let now = self.host.now().unix;
+        let merge = |versions: Vec<Vec<u8>>| {
+            let mut merged: Option<R> = None;
+            for version in versions {
+                let version = from_payload(&version).map_err(|error| format!("it cannot be decoded: {error}"))?;
+                match &mut merged {
+                    Some(merged) => merged.merge(version),
+                    None => merged = Some(version),
+                }
+            }
+            Ok(merged.filter(|row| expiry(row).is_none_or(|expiry| now < expiry)))
+        };
+        let rows = page.rows.into_iter().filter_map(|(key, versions)| {
+            let bad_row =
+                |reason: String| self.error(Kind::BadRow, &Failure::bad_row(tenant, &key, &reason).to_string());
+            versions.and_then(merge).map_err(bad_row).transpose()
+        });
+        rows.collect()
+    }
+
+    async fn read_page(self: &Arc<Self>, span: &Span, timeout: Duration) -> Result<Versions, RowsError> {
+        let wants_more = |gathered: &Gathered| !self.doubtful_keys(gathered, &span.tenant).is_empty();
+        let gathered = self.gather(self.deadline(timeout), &|view| self.plan_read(view, span), &wants_more).await?;
+        if let Some(error) = gathered.error {
+            return Err(error);
+        }
+        let doubtful = self.doubtful_keys(&gathered, &span.tenant);
+        let mut rows: BTreeMap<RowKey, Vec<Vec<u8>>> = BTreeMap::new();
+        let mut next = None;
+        for reply in gathered.replies.into_values() {
+            let (found, end) = match reply {
+                Reply::Rows { rows, next } if next.as_ref().is_none_or(|next| *next > span.from) => (rows, next),
+                _ => return Err(self.error(Kind::Unavailable, "a replica's reply does not fit the request")),
+            };
+            next = next.into_iter().chain(end).min();
+            for Entry { key, bytes, .. } in found.into_iter().flatten() {
+                let versions = rows.entry(key).or_default();
+                if !versions.contains(&bytes) {
+                    versions.push(bytes);
+                }
+            }
+        }
+        let mut rows: BTreeMap<_, _> = rows.into_iter().map(|(key, versions)| (key, Ok(versions))).collect();
+        rows.extend(doubtful.into_iter().map(|(key, reason)| (key, Err(reason))));
+        // Beyond the end of the shortest reply, a key may lack versions.
+        rows.retain(|key, _| next.as_ref().is_none_or(|next| key < next));
+        Ok(Versions { rows, next })
+    }
+
+    fn plan_read(&self, view: &View, span: &Span) -> Plan {
+        let Span { tenant, from, until, limit } = span;
+        let shards = view.shards(tenant);
+        let needs = self.shards_to_ask(&shards).map(|shard| match until {
+            Some(_) => shard.need_for_key(from.ring_key()),
+            None => shard.need_for_all_keys(),
+        });
+        let needs: BTreeSet<_> = needs.collect();
+        let read = || Body::Read { tenant: tenant.clone(), from: from.clone(), until: until.clone(), limit: *limit };
+        Plan { bodies: needs.iter().flat_map(|need| need.disks()).map(|disk| (disk, read())).collect(), needs }
+    }
+
+    /// Returns the keys that lack a majority because replicas cannot read them, each with the reason.
+    fn doubtful_keys(&self, gathered: &Gathered, tenant: &str) -> BTreeMap<RowKey, String> {
+        let mut doubtful = BTreeMap::new();
+        for (disk, reply) in &gathered.replies {
+            for row in unreadable_rows(reply) {
+                let can_read = |disk: DiskId| {
+                    let reply = gathered.replies.get(&disk);
+                    reply.is_some_and(|reply| unreadable_rows(reply).all(|other| other.key != row.key))
+                };
+                let shards = gathered.view.shards(tenant);
+                if !self.shards_to_ask(&shards).all(|shard| shard.need_for_key(row.key.ring_key()).is_met(can_read)) {
+                    let reason = format!("{} cannot read it: {}", id_of(&gathered.view, *disk), row.reason);
+                    doubtful.insert(row.key.clone(), reason);
+                }
+            }
+        }
+        doubtful
+    }
+}
+
+fn unreadable_rows(reply: &Reply) -> impl Iterator<Item = &UnreadableRow> {
+    let rows: &[ScannedRow<Entry>] = if let Reply::Rows { rows, .. } = reply { rows } else { &[] };
+    rows.iter().filter_map(|row| row.as_ref().err())
+}

@@ -1,0 +1,171 @@
+//! An instance's disk and the state that it has saved. All changes to either go through here.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, RwLock, oneshot};
+
+use super::Host;
+use super::disk::Disk;
+use crate::rows::Rule;
+use crate::rows::decisions::saved::Saved;
+use crate::rows::decisions::upkeep::Upkeep;
+use crate::rows::model::encoding::{AnyStore, Entry};
+use crate::rows::model::layout::DiskId;
+use crate::rows::model::message::Failure;
+use crate::rows::model::record::Stamp;
+use crate::rows::model::view::View;
+
+pub(super) struct Replica {
+    host: Arc<dyn Host>,
+    pub(super) id: String,
+    pub(super) disk: Disk,
+    /// Merges share this lock. A save or a removal has it alone, so that neither the record nor a row changes between
+    /// its check and its effect.
+    changes: RwLock<()>,
+    pub(super) state: Mutex<State>,
+    /// Notified when work may have become due or possible.
+    pub(super) work_due: Notify,
+}
+
+pub(super) struct State {
+    /// What the disk has.
+    pub(super) saved: Arc<Saved>,
+    /// The record in `saved`.
+    pub(super) view: Option<Arc<View>>,
+    pub(super) upkeep: Upkeep,
+    /// Why the last work at this step failed.
+    pub(super) obstacle: Option<String>,
+    pub(super) rows_copied: u64,
+    pub(super) rows_removed: u64,
+}
+
+impl Replica {
+    pub(super) async fn open(host: Arc<dyn Host>, id: &str, store: Arc<dyn AnyStore>) -> Result<Arc<Self>, String> {
+        const REMEDY: &str = "remove the record but not the rows, which makes this a new disk";
+        let disk = Disk::new(host.clone(), store);
+        let unreadable = |reason| format!("the store's record cannot be read: {reason}. Restore it, or {REMEDY}");
+        let saved = match disk.load_record().await.map_err(|failure| failure.to_string())? {
+            Some(bytes) => Saved::decode(&bytes).map_err(unreadable)?,
+            None => Saved::new(id.to_owned(), DiskId(host.random())),
+        };
+        if saved.instance != id {
+            return Err(format!(
+                "the store belongs to instance {:?}. Set node.id to that, or {REMEDY}",
+                saved.instance
+            ));
+        }
+        // A loaded record is saved again too, because the previous process may have ended before its sync.
+        disk.save_record(saved.encode()?).await.map_err(|failure| failure.to_string())?;
+        let state = State {
+            view: saved.record.clone().map(View::new).transpose().map_err(unreadable)?,
+            upkeep: Upkeep::new(saved.record.as_ref()),
+            saved: Arc::new(saved),
+            obstacle: None,
+            rows_copied: 0,
+            rows_removed: 0,
+        };
+        let state = Mutex::new(state);
+        Ok(Arc::new(Self { host, id: id.to_owned(), disk, changes: RwLock::new(()), state, work_due: Notify::new() }))
+    }
+
+    pub(super) fn saved(&self) -> Arc<Saved> {
+        self.state.lock().saved.clone()
+    }
+
+    pub(super) fn view(&self) -> Option<Arc<View>> {
+        self.state.lock().view.clone()
+    }
+
+    pub(super) fn disk_id(&self) -> DiskId {
+        self.state.lock().saved.disk
+    }
+
+    pub(super) fn stamp(&self) -> Option<Stamp> {
+        self.state.lock().saved.stamp()
+    }
+
+    /// Changes the state, unless the saved record is no longer `view`.
+    pub(super) fn update_at(&self, view: &View, change: impl FnOnce(&mut State)) -> Result<(), Failure> {
+        let mut state = self.state.lock();
+        if state.saved.stamp() != Some(view.stamp()) {
+            return Err(Failure::Outdated);
+        }
+        change(&mut state);
+        Ok(())
+    }
+
+    pub(super) async fn merge(&self, tenant: &str, rows: &[Entry]) -> Result<(), Failure> {
+        let _shared = self.changes.read().await;
+        self.disk.merge(tenant, rows).await
+    }
+
+    /// Saves a record, if it is later than the saved one.
+    pub(super) async fn learn(self: &Arc<Self>, view: Arc<View>) -> Result<(), Failure> {
+        let new_disk = DiskId(self.host.random());
+        let predecessor = view.record.disks_of(&self.id).next().filter(|_| self.host.omits(Rule::DiskIds));
+        let record = view.record.clone();
+        let learn = move |saved: &mut Saved| {
+            saved.disk = predecessor.unwrap_or(saved.disk);
+            saved.learn(&record, new_disk);
+        };
+        self.save_with(Some(view), learn).await.map(drop)
+    }
+
+    /// Saves a change other than a new record, and returns the result.
+    pub(super) async fn save(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut Saved) + Send + 'static,
+    ) -> Result<Arc<Saved>, Failure> {
+        self.save_with(None, change).await
+    }
+
+    /// `view` is the record that `change` may learn.
+    async fn save_with(
+        self: &Arc<Self>,
+        view: Option<Arc<View>>,
+        change: impl FnOnce(&mut Saved) + Send + 'static,
+    ) -> Result<Arc<Saved>, Failure> {
+        self.exclusively(async move |replica| {
+            let before = replica.saved();
+            let mut after = Saved::clone(&before);
+            change(&mut after);
+            if after == *before {
+                return Ok(before);
+            }
+            replica.disk.save_record(after.encode().map_err(Failure::Store)?).await?;
+
+            let mut state = replica.state.lock();
+            if let Some(view) = view.filter(|_| after.stamp() != before.stamp()) {
+                state.upkeep.advance(after.disk, before.record.as_ref(), &view.record);
+                state.obstacle = None;
+                state.view = Some(view);
+                replica.work_due.notify_one();
+            }
+            state.saved = Arc::new(after);
+            Ok(state.saved.clone())
+        })
+        .await
+    }
+
+    /// Runs `work` while nothing else changes the disk. It runs to its end even if the caller is dropped, because the
+    /// store may be unable to call it off.
+    pub(super) async fn exclusively<T, F>(
+        self: &Arc<Self>,
+        work: impl FnOnce(Arc<Self>) -> F + Send + 'static,
+    ) -> Result<T, Failure>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Failure>> + Send,
+    {
+        let (sender, result) = oneshot::channel();
+        let replica = self.clone();
+        let task = async move {
+            let _alone = replica.changes.write().await;
+            let _ = sender.send(work(replica.clone()).await);
+        };
+        self.host.spawn(task.boxed());
+        result.await.unwrap_or_else(|_| Err(Failure::Unreachable("its runtime has ended".to_owned())))
+    }
+}

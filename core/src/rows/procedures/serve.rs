@@ -1,0 +1,159 @@
+//! A replica's responses.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde_bytes::ByteBuf;
+
+use super::Rows;
+use super::exchange::decode;
+use super::replica::Replica;
+use super::walk::{MAX_PAGE_BYTES, MAX_PAGE_ROWS};
+use crate::rows::decisions::saved::{Saved, supersedes};
+use crate::rows::model::encoding::key_of;
+use crate::rows::model::message::{Body, Failure, Reply, Report, Request, Response, Version};
+use crate::rows::model::record::Stamp;
+use crate::rows::model::row::RowKey;
+use crate::rows::model::view::View;
+
+impl Rows {
+    /// Responds to a request from [`Host::send`](super::Host::send).
+    pub async fn serve(&self, request: Request) -> Response {
+        let Some(replica) = &self.replica else {
+            return Response { stamp: None, record: None, result: Err(Failure::OtherDisk) };
+        };
+        let theirs = request.stamp;
+        let result = match self.admit(replica, &request).await {
+            Ok(()) => self.respond(replica, theirs, request.body).await,
+            Err(failure) => Err(failure),
+        };
+        if replica.disk.take_need_for_repair() {
+            replica.state.lock().upkeep.repair.demand();
+            replica.work_due.notify_one();
+        }
+        // The step is read after the work. A pull whose step this response lacks therefore finds the stored rows.
+        let view = replica.view();
+        let record = view.as_ref().filter(|view| supersedes(view.stamp(), theirs));
+        Response {
+            stamp: view.as_deref().map(View::stamp),
+            record: record.map(|view| ByteBuf::from(view.encoded.clone())),
+            result,
+        }
+    }
+
+    /// Checks that the request is for this disk, and saves the caller's record if it is later.
+    async fn admit(&self, replica: &Arc<Replica>, request: &Request) -> Result<(), Failure> {
+        let check = || {
+            let saved = replica.saved();
+            if request.disk.is_some_and(|disk| disk != saved.disk) {
+                return Err(Failure::OtherDisk);
+            }
+            match (request.stamp, saved.stamp()) {
+                (Some(theirs), Some(own)) if theirs.founding != own.founding => Err(Failure::OtherFounding),
+                (theirs, own) if theirs > own => Err(Failure::Behind),
+                // A stale caller may already have its majority, and would then leave this replica without the rows.
+                (theirs, own) if theirs < own && !matches!(request.body, Body::Put { .. }) => Err(Failure::Outdated),
+                _ => Ok(()),
+            }
+        };
+        if let (Err(Failure::Behind), Some(record)) = (check(), &request.record) {
+            let known = self.view().filter(|known| Some(known.stamp()) == request.stamp);
+            let view = known.map_or_else(|| decode(record), Ok)?;
+            self.adopt(&view);
+            replica.learn(view).await?;
+        }
+        check()
+    }
+
+    async fn respond(&self, replica: &Arc<Replica>, stamp: Option<Stamp>, body: Body) -> Result<Reply, Failure> {
+        let view = || replica.view().ok_or(Failure::Behind);
+        match body {
+            Body::Put { tenant, rows } => {
+                let merged = replica.merge(&tenant, &rows).await;
+                if replica.stamp() != stamp {
+                    replica.state.lock().upkeep.sweep.demand();
+                }
+                merged.map(|()| Reply::Done)
+            }
+            Body::Read { tenant, from, until, limit } => replica.read(&tenant, &from, until.as_ref(), limit).await,
+            Body::Probe { has_missed_writes } => {
+                if has_missed_writes {
+                    replica.state.lock().upkeep.repair.demand();
+                    replica.work_due.notify_one();
+                }
+                Ok(Reply::Report(Box::new(self.report(replica))))
+            }
+            Body::Dismiss(disks) => {
+                replica.save(|saved| saved.dismiss(disks)).await?;
+                self.wake();
+                Ok(Reply::Done)
+            }
+            Body::Vote { ballot, next } => {
+                let vote = move |saved: &mut Saved| saved.vote(stamp, ballot, next.map(|next| *next));
+                let saved = replica.save(vote).await?;
+                let accepted = saved.accepted.clone().filter(|accepted| accepted.ballot != ballot);
+                Ok(Reply::Vote { promised: saved.promised, accepted: accepted.map(Box::new) })
+            }
+            Body::Compare(comparison) => replica.differences(&*view()?, *comparison).await.map(Reply::Differences),
+            Body::Count { selection, from } => {
+                let page = replica.walk(&*view()?, &selection, from, None).await?;
+                Ok(Reply::Count { rows: page.rows(), next: page.next })
+            }
+            Body::Confirm { tenant, salt, versions } => replica.lacking(&tenant, salt, versions).await,
+        }
+    }
+
+    fn report(&self, replica: &Replica) -> Report {
+        let standing = self.host.standing();
+        let store_failure = replica.disk.failure();
+        let unreadable = replica.disk.unreadable();
+        let mut state = replica.state.lock();
+        let saved = state.saved.clone();
+        Report {
+            disk: saved.disk,
+            wish: state.upkeep.wish(&replica.id, saved.disk, saved.record.as_ref(), standing),
+            replication: self.settings.replication,
+            has_pulled: saved.stamp().is_some_and(|stamp| state.upkeep.pulled == Some(stamp.step)),
+            has_rows: state.upkeep.has_rows,
+            lacks_copies: state.upkeep.repair.is_due(),
+            has_swept: !state.upkeep.sweep.is_due(),
+            store_failure,
+            unreadable,
+            obstacle: state.obstacle.clone(),
+            progress: state.upkeep.progress,
+            dismissed: saved.dismissed.clone(),
+            clock: self.host.now().unix,
+        }
+    }
+}
+
+impl Replica {
+    async fn read(&self, tenant: &str, from: &RowKey, until: Option<&RowKey>, limit: usize) -> Result<Reply, Failure> {
+        let is_wanted = |key: &RowKey| until.is_none_or(|until| key < until);
+        let mut rows = Vec::new();
+        let mut next = None;
+        let mut bytes = 0;
+        for row in self.disk.scan(tenant, from, limit.clamp(1, MAX_PAGE_ROWS)).await? {
+            let key = key_of(&row);
+            if !is_wanted(key) || bytes >= MAX_PAGE_BYTES {
+                next = Some(key.clone());
+                break;
+            }
+            next = Some(key.successor());
+            bytes += key.as_bytes().len() + row.as_ref().map_or_else(|row| row.reason.len(), |row| row.bytes.len());
+            rows.push(row);
+        }
+        Ok(Reply::Rows { rows, next: next.filter(is_wanted) })
+    }
+
+    async fn lacking(&self, tenant: &str, salt: u64, versions: Vec<Version>) -> Result<Reply, Failure> {
+        let mut lacking = BTreeSet::new();
+        for version in versions {
+            let stored = self.disk.get(tenant, &version.key).await?;
+            if stored.is_none_or(|stored| stored.digest(tenant, salt) != version.digest) {
+                lacking.insert(version.key);
+            }
+        }
+        Ok(Reply::Lacking(lacking))
+    }
+}

@@ -1,0 +1,121 @@
+//! Writes rows to a majority of their replicas, and reports the other replicas if they miss them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _};
+
+use super::Rows;
+use super::gather::{Gathered, Plan};
+use super::walk::MAX_PAGE_BYTES;
+use crate::rows::model::encoding::{Entry, MAX_NAME, MAX_ROW};
+use crate::rows::model::error::{RowsError, RowsErrorKind as Kind};
+use crate::rows::model::layout::DiskId;
+use crate::rows::model::message::{Body, Failure};
+use crate::rows::model::row::{Row, ScannedRow};
+use crate::rows::model::view::View;
+
+impl Rows {
+    /// Encodes rows, and returns a future that ends when a majority of each one's replicas has it on disk.
+    ///
+    /// # Errors
+    /// If a row is too large or cannot be encoded, none is written. After another error, any of them may be.
+    pub fn put<'a, R: Row>(
+        self: &Arc<Self>,
+        tenant: &str,
+        rows: impl IntoIterator<Item = &'a R>,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<(), RowsError>> {
+        self.put_encoded(tenant.to_owned(), rows.into_iter().map(|row| Entry::encode(row, MAX_ROW)).collect(), timeout)
+    }
+
+    fn put_encoded(
+        self: &Arc<Self>,
+        tenant: String,
+        rows: ScannedRow<Vec<Entry>>,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<(), RowsError>> {
+        let this = self.clone();
+        let put = async move {
+            let deadline = this.deadline(timeout);
+            let bad_row = |key, reason| this.error(Kind::BadRow, &Failure::bad_row(&tenant, key, reason).to_string());
+            let rows = rows.as_ref().map_err(|row| bad_row(&row.key, &row.reason))?;
+            if let Some(row) = rows.iter().find(|row| row.key.as_bytes().len().max(tenant.len()) > MAX_NAME) {
+                return Err(bad_row(&row.key, "a key and a tenant's name may each have 1,024 bytes"));
+            }
+            let mut rest = rows.as_slice();
+            while !rest.is_empty() {
+                let mut bytes = 0;
+                let fits = |row: &&Entry| {
+                    bytes += row.key.as_bytes().len() + row.bytes.len();
+                    bytes <= MAX_PAGE_BYTES
+                };
+                let (page, later) = rest.split_at(rest.iter().take_while(fits).count().max(1));
+                this.put_page(&tenant, page, deadline).await?;
+                rest = later;
+            }
+            Ok(())
+        };
+        put.boxed()
+    }
+
+    async fn put_page(self: &Arc<Self>, tenant: &str, rows: &[Entry], deadline: Instant) -> Result<(), RowsError> {
+        let mut gathered = self.gather(deadline, &|view| self.plan_put(view, tenant, rows), &|_| false).await?;
+        let error = gathered.error.take();
+        self.host.spawn(self.clone().finish_put(gathered).boxed());
+        error.map_or(Ok(()), Err)
+    }
+
+    fn plan_put(&self, view: &View, tenant: &str, rows: &[Entry]) -> Plan {
+        let shards = view.shards(tenant);
+        let mut plan = Plan::default();
+        for row in rows {
+            let mut replicas = BTreeSet::new();
+            for shard in self.shards_to_ask(&shards) {
+                let need = shard.need_for_key(row.key.ring_key());
+                replicas.extend(need.disks());
+                plan.needs.insert(need);
+            }
+            for disk in replicas {
+                let empty = || Body::Put { tenant: tenant.to_owned(), rows: Vec::new() };
+                if let Body::Put { rows, .. } = plan.bodies.entry(disk).or_insert_with(empty) {
+                    rows.push(row.clone());
+                }
+            }
+        }
+        plan
+    }
+
+    /// Waits for the remaining replicas. Those that failed are told only then, so that their repair finds the rows.
+    async fn finish_put(self: Arc<Self>, mut gathered: Gathered) {
+        let mut is_stored = !gathered.replies.is_empty();
+        while let Some(call) = gathered.calls.next().await {
+            match call.result {
+                Ok(_) | Err(Failure::Outdated) => {
+                    is_stored = true;
+                    gathered.failures.remove(&call.disk);
+                }
+                Err(failure) => drop(gathered.failures.insert(call.disk, failure)),
+            }
+        }
+        if is_stored && !gathered.failures.is_empty() {
+            self.note_missed(gathered.failures.into_keys());
+        }
+    }
+
+    fn note_missed(&self, disks: impl Iterator<Item = DiskId>) {
+        let mut caller = self.caller.lock();
+        for disk in disks {
+            if caller.missed.insert(disk) && caller.survey.responds(disk) {
+                self.wake();
+            }
+        }
+    }
+
+    /// Returns the end of a timeout that begins now. No request waits for more than a day.
+    pub(super) fn deadline(&self, timeout: Duration) -> Instant {
+        self.now() + timeout.min(Duration::from_secs(24 * 60 * 60))
+    }
+}
