@@ -18,6 +18,8 @@
 pub mod decisions;
 pub mod model;
 pub mod procedures;
+#[cfg(test)]
+mod tests;
 
 /// A rule on which the guarantees rest. Tests leave each one out, to see that they then fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

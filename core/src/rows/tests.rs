@@ -1,0 +1,5 @@
+//! Tests of the decisions and the procedures.
+
+#![allow(clippy::unwrap_used)]
+
+mod simulation;
