@@ -12,6 +12,7 @@ mod own;
 mod port;
 mod reachability;
 pub(crate) mod registration;
+pub(crate) mod rows_request;
 mod start;
 
 use std::fmt;
@@ -19,17 +20,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::ring::RingInstance;
+use annulus_core::rows::model::message::Target;
 use annulus_core::sharding::frame::Verb;
+use parking_lot::RwLock;
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 
 pub use self::error::InstanceActorError;
-use self::links::Links;
+use self::links::{Lane, Links};
 pub(crate) use self::own::OwnActors;
+use self::rows_request::CurrentDisk;
 pub(crate) use self::start::Setup;
-use super::messages::ask::{Local, check_name, decode_reply};
+use super::messages::ask::{LONGEST_TIMEOUT, Local, check_name, decode_reply};
 use super::messages::error::{Addressee, MessageError};
-use super::messages::handler::{ShardMessage, encode};
+use super::messages::handler::{ShardMessage, encode_within};
 use super::messages::link::Outgoing;
 use super::messages::mailbox::Mailbox;
 use super::messages::scope::Sender;
@@ -56,7 +60,22 @@ struct Exchange {
     /// Stays closed on a gateway, which has no handlers either.
     mailbox: Arc<Mailbox>,
     links: Arc<Links>,
+    /// Set only for the actor of replicated rows.
+    disk: RwLock<Option<CurrentDisk>>,
     _closes_links: DropGuard,
+}
+
+/// The way and the deadline of one message.
+struct Ask {
+    to: Target,
+    lane: Lane,
+    deadline: Instant,
+    /// The memory that the message holds if it is not encoded, as far as that is known.
+    local_bytes: usize,
+}
+
+fn deadline_after(timeout: Duration) -> Instant {
+    Instant::now() + timeout.min(LONGEST_TIMEOUT)
 }
 
 impl InstanceActors {
@@ -75,49 +94,56 @@ impl InstanceActors {
         instance: &RingInstance,
         message: M,
     ) -> impl Future<Output = Result<M::Result, MessageError>> + Send + use<M> {
-        self.0.clone().ask(instance.id.clone(), message)
+        let exchange = self.0.clone();
+        let to = Target::Instance(instance.id.clone());
+        async move {
+            let ask = Ask { to, lane: Lane::Application, deadline: deadline_after(TIMEOUT), local_bytes: 0 };
+            exchange.ask(ask, message).await
+        }
     }
 }
 
 impl Exchange {
-    async fn ask<M: ShardMessage>(self: Arc<Self>, id: Arc<str>, message: M) -> Result<M::Result, MessageError> {
+    async fn ask<M: ShardMessage>(self: Arc<Self>, ask: Ask, message: M) -> Result<M::Result, MessageError> {
+        let result = self.deliver(&ask, message).await;
+        result.map_err(|fault| MessageError::new(M::NAME, Addressee::Instance(ask.to.id().clone()), fault))
+    }
+
+    async fn deliver<M: ShardMessage>(&self, ask: &Ask, message: M) -> Result<M::Result, Fault> {
         let sender = Sender::current();
-        let deadline = Instant::now() + TIMEOUT;
-        let result = match self.local::<M>(&id) {
-            Some(local) => {
-                let result = local.ask(message, sender.depth(), deadline).await;
-                result.and_then(|handled| handled.map_err(|_| Fault::NOT_RUNNING))
-            }
-            None => match self.prepare(message, sender.depth(), deadline) {
-                Ok(request) => self.links.request(&id, request).await.and_then(|reply| decode_reply(&reply)),
-                Err(fault) => Err(fault),
-            },
+        if let Some(local) = self.local::<M>(&ask.to) {
+            let handled = local.ask_sized(message, ask.local_bytes, sender.depth(), ask.deadline).await?;
+            return handled.map_err(|_| Fault::NOT_RUNNING);
+        }
+        let limits = match ask.lane {
+            Lane::Application => self.settings.limits(),
+            Lane::Rows | Lane::UrgentRows => rows_request::LIMITS,
         };
-        result.map_err(|fault| MessageError::new(M::NAME, Addressee::Instance(id), fault))
+        check_name(M::NAME)?;
+        let request = Outgoing {
+            verb: Verb::ASK,
+            shard: self.mailbox.shard,
+            depth: sender.depth(),
+            deadline: ask.deadline,
+            name: M::NAME,
+            payload: encode_within(&message, "message", limits.max_message)?,
+            context: self.settings.tracing.context(self.receiver()),
+        };
+        // The message is never sent again.
+        drop(message);
+        let reply = self.links.request(&ask.to, ask.lane, request, limits.max_bytes).await?;
+        decode_reply(&reply)
     }
 
     /// Returns this node's actor if it is the receiver. A type without a local handler goes through this node's own
     /// port, so that it has the same result on every node.
-    fn local<M: ShardMessage>(&self, id: &str) -> Option<Local<'_, M>> {
-        if self.ring.own.as_deref() != Some(id) {
+    fn local<M: ShardMessage>(&self, to: &Target) -> Option<Local<'_, M>> {
+        let is_own_disk = || matches!(to, Target::Member { disk, .. } if self.disk() == Some(*disk));
+        if self.ring.own.as_deref() != Some(&**to.id()) && !is_own_disk() {
             return None;
         }
         let handler = self.settings.handlers.by_type()?;
         Some(Local { ring: &self.ring, receiver: self.receiver(), mailbox: &self.mailbox, handler })
-    }
-
-    /// Encodes a message and drops it, because it is never sent again.
-    fn prepare<M: ShardMessage>(&self, message: M, depth: u8, deadline: Instant) -> Result<Outgoing, Fault> {
-        check_name(M::NAME)?;
-        Ok(Outgoing {
-            verb: Verb::ASK,
-            shard: self.mailbox.shard,
-            depth,
-            deadline,
-            name: M::NAME,
-            payload: encode(&message, "message")?,
-            context: self.settings.tracing.context(self.receiver()),
-        })
     }
 
     fn receiver(&self) -> Receiver<'_> {

@@ -25,10 +25,11 @@ pub(crate) mod sockets;
 pub(crate) mod trace;
 pub(crate) mod unfinished;
 
+use std::any::Any;
 use std::borrow::Cow;
 use std::net::SocketAddr;
 
-use annulus_core::sharding::frame::{MAX_NAME, MessageErrorKind as Kind};
+use annulus_core::sharding::frame::{MAX_MESSAGE, MAX_NAME, MessageErrorKind as Kind};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
@@ -65,6 +66,19 @@ impl Fault {
 /// The name of a builder's setting, and what is wrong with it.
 pub(crate) type InvalidSetting = (&'static str, String);
 
+/// The limits of a receiver, and of the links to it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// The maximum size of an encoded message or reply.
+    pub(crate) max_message: usize,
+    /// The maximum number of messages in a mailbox.
+    pub(crate) max_count: usize,
+    /// The size at which a mailbox, a link or a connection's queue of responses is full.
+    pub(crate) max_bytes: usize,
+    /// Returns `true` for a message that may use the reserve of a full mailbox.
+    pub(crate) is_urgent: fn(&dyn Any) -> bool,
+}
+
 /// The settings that shard tables and instances' actors have in common.
 #[derive(Debug)]
 pub(crate) struct Settings {
@@ -85,6 +99,10 @@ impl Settings {
         max_count: 1024,
         max_bytes: 8 << 20,
     };
+
+    pub(crate) fn limits(&self) -> Limits {
+        Limits { max_message: MAX_MESSAGE, max_count: self.max_count, max_bytes: self.max_bytes, is_urgent: |_| false }
+    }
 
     pub(crate) fn validate(&self) -> Result<(), InvalidSetting> {
         if self.max_count == 0 || self.max_bytes == 0 {

@@ -119,6 +119,7 @@ impl Drop for Supervisor {
     fn drop(&mut self) {
         let exchange = &self.handle.0;
         exchange.mailbox.close();
+        exchange.disk.write().take();
         if !self.stopping.is_cancelled() {
             let text = format!(
                 "ring {}: actor {} ended with the runtime that started it, while the instance is still in the ring",

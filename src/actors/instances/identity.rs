@@ -1,6 +1,7 @@
 //! The numbers by which a peer names an instance and one of its actors. They are part of the wire format.
 
 use annulus_core::ring::{Instance, key_hash};
+use annulus_core::rows::model::layout::DiskId;
 use sha2::{Digest as _, Sha256};
 
 /// The key of a ring in its store, with `kv.root`.
@@ -23,17 +24,32 @@ impl RingKey {
 
     /// Returns the number that a greeting of 0.1.6 carries, or one for an entry that 0.1.6 wrote.
     pub(super) fn digest_without_identity(&self, id: &str, entry: &Instance) -> u64 {
-        let mut hash = Sha256::new();
-        for text in [self.0.as_str(), id] {
-            hash.update((text.len() as u64).to_be_bytes());
-            hash.update(text);
-        }
+        let mut hash = self.hash(id);
         hash.update(entry.registered_timestamp.to_be_bytes());
         for token in entry.tokens.iter() {
             hash.update(token.to_be_bytes());
         }
-        hash.finalize().iter().take(8).fold(0, |digest, byte| digest << 8 | u64::from(*byte))
+        truncate(hash)
     }
+
+    /// Returns the number that a greeting to a member of replicated rows carries. It depends on no entry of the ring.
+    pub(super) fn disk_digest(&self, actor: &str, disk: DiskId) -> u64 {
+        truncate(self.hash(actor).chain_update("disk").chain_update(disk.0.to_be_bytes()))
+    }
+
+    /// Begins a hash with this key and a name.
+    fn hash(&self, name: &str) -> Sha256 {
+        let mut hash = Sha256::new();
+        for text in [self.0.as_str(), name] {
+            hash.update((text.len() as u64).to_be_bytes());
+            hash.update(text);
+        }
+        hash
+    }
+}
+
+fn truncate(hash: Sha256) -> u64 {
+    hash.finalize().iter().take(8).fold(0, |digest, byte| digest << 8 | u64::from(*byte))
 }
 
 /// Returns the number that a request to an actor carries in place of a shard.

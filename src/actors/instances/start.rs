@@ -4,6 +4,7 @@ use std::fmt::{self, Display};
 use std::sync::Arc;
 
 use actix::{Actor, Context};
+use parking_lot::RwLock;
 use tokio_util::sync::CancellationToken;
 
 use super::host::Supervisor;
@@ -12,13 +13,14 @@ use super::links::{Links, Route};
 use super::own::OpenPort;
 use super::port::Port;
 use super::registration::Registration;
+use super::rows_request::{self, RowsRequest};
 use super::{Exchange, InstanceActorError, InstanceActors};
 use crate::actors::diagnostics::exit::Exit;
 use crate::actors::messages::access::Access;
 use crate::actors::messages::mailbox::Mailbox;
 use crate::actors::messages::server::Server;
 use crate::actors::messages::sockets::Sockets;
-use crate::actors::messages::{InvalidSetting, Settings, Tasks};
+use crate::actors::messages::{InvalidSetting, Limits, Settings, Tasks};
 use crate::actors::ring::watcher::shared::RingShared;
 use crate::task::{self, watch};
 use crate::transport::ports::port_of;
@@ -129,10 +131,14 @@ impl Setup {
         access.check_port(listener.is_loopback)?;
         let opened = OpenPort { number: port, is_loopback: listener.is_loopback, requires_key: access.requires_key() };
         let server = Server {
-            service: Port { instance: instance.clone(), ring: self.ring.clone(), key: self.key() },
+            service: Port {
+                instance: instance.clone(),
+                ring: self.ring.clone(),
+                key: self.key(),
+                limits: self.limits(),
+            },
             access,
             tasks: tasks.clone(),
-            max_bytes: self.settings.max_bytes,
         };
         let actors = instance.actors.clone();
         let stopped = async move {
@@ -146,16 +152,25 @@ impl Setup {
     fn into_handle(self, tasks: Tasks) -> InstanceActors {
         let closed = CancellationToken::new();
         let access = self.access();
+        let limits = self.limits();
         let route = Route { key: self.key(), ring: self.ring.clone(), port: self.port, exit: self.exit };
-        let links = Links::start(&self.name, route, access, self.settings.max_bytes, tasks, closed.clone());
+        let links = Links::start(&self.name, route, access, tasks, closed.clone());
         InstanceActors(Arc::new(Exchange {
-            mailbox: Arc::new(Mailbox::new(actor_number(&self.name), &self.settings)),
+            mailbox: Arc::new(Mailbox::with_limits(actor_number(&self.name), limits)),
             name: self.name,
             ring: self.ring,
             settings: self.settings,
             links,
+            disk: RwLock::default(),
             _closes_links: closed.drop_guard(),
         }))
+    }
+
+    fn limits(&self) -> Limits {
+        match self.settings.handlers.by_type::<RowsRequest>() {
+            Some(_) => rows_request::LIMITS,
+            None => self.settings.limits(),
+        }
     }
 
     fn access(&self) -> Access {

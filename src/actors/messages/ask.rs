@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use annulus_core::sharding::frame::{MAX_NAME, Verb, from_payload};
+use annulus_core::sharding::frame::{MAX_MESSAGE, MAX_NAME, Verb, from_payload};
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -45,13 +45,33 @@ pub(crate) struct Local<'a, M: ShardMessage> {
 
 impl<M: ShardMessage> Local<'_, M> {
     /// Returns the handler's result, or the message if the receiver does not run. Encodes nothing.
-    pub(crate) async fn ask(&self, message: M, depth: u8, deadline: Instant) -> Result<Result<M::Result, M>, Fault> {
+    pub(crate) fn ask(
+        &self,
+        message: M,
+        depth: u8,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Result<M::Result, M>, Fault>> {
+        self.ask_sized(message, 0, depth, deadline)
+    }
+
+    /// Like [`Local::ask`], for a message that holds `heap_bytes`. They count against the mailbox's limit.
+    pub(crate) async fn ask_sized(
+        &self,
+        message: M,
+        heap_bytes: usize,
+        depth: u8,
+        deadline: Instant,
+    ) -> Result<Result<M::Result, M>, Fault> {
         let Self { ring, receiver, mailbox, handler } = *self;
-        handler.check.run(ring, receiver, M::NAME, &message, "message");
+        // The library's own messages have another limit, and need no check.
+        let is_checked = mailbox.limits.max_message == MAX_MESSAGE;
+        if is_checked {
+            handler.check.run(ring, receiver, M::NAME, &message, "message");
+        }
         let (sender, mut reply) = oneshot::channel();
         let span = || local_span(receiver, Verb::ASK, M::NAME);
         let job = |message| handler.job(message, Some(Caller::Local { sender, deadline }), span());
-        let mut posted = match mailbox.post(message, size_of::<M>(), depth, Some(deadline), job) {
+        let mut posted = match mailbox.post(message, size_of::<M>() + heap_bytes, depth, Some(deadline), job) {
             Ok(id) => Posted { mailbox, id: Some(id) },
             Err(rejected) => return for_retry(rejected).map(Err),
         };
@@ -71,7 +91,9 @@ impl<M: ShardMessage> Local<'_, M> {
         posted.id = None;
         match result {
             Some(Ok(result)) => {
-                handler.check.run(ring, receiver, M::NAME, &result, "reply");
+                if is_checked {
+                    handler.check.run(ring, receiver, M::NAME, &result, "reply");
+                }
                 Ok(Ok(result))
             }
             Some(Err(Unhandled::SentBack(message))) => Ok(Err(message)),

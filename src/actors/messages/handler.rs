@@ -92,6 +92,7 @@ impl<M: ShardMessage> AnyHandler for Handler<M> {
         outbox: &Arc<Outbox>,
         span: &dyn Fn(&'static str) -> Span,
     ) -> Result<(), Fault> {
+        check_size(request.payload, "message", mailbox.limits.max_message)?;
         let message = catch_unwind(|| from_payload::<M>(request.payload))
             .unwrap_or_else(|_| Err("its Deserialize implementation panicked".to_owned()))
             .map_err(|error| Fault::new(Kind::Encoding, format!("the owner cannot decode the message: {error}")))?;
@@ -148,16 +149,27 @@ impl fmt::Debug for Handlers {
 
 /// Encodes a message or a reply.
 pub(crate) fn encode(value: &impl Serialize, noun: &str) -> Result<Vec<u8>, Fault> {
-    match to_payload(value) {
-        Ok(payload) if payload.len() <= MAX_MESSAGE => Ok(payload),
-        Ok(payload) => Err(Fault::new(
+    encode_within(value, noun, MAX_MESSAGE)
+}
+
+/// Like [`encode`], with another limit in bytes.
+pub(crate) fn encode_within(value: &impl Serialize, noun: &str, limit: usize) -> Result<Vec<u8>, Fault> {
+    let payload = to_payload(value).map_err(|error| {
+        Fault::new(Kind::Encoding, format!("the {noun} cannot be encoded: {error}. {ENCODING_ADVICE}"))
+    })?;
+    check_size(&payload, noun, limit)?;
+    Ok(payload)
+}
+
+fn check_size(payload: &[u8], noun: &str, limit: usize) -> Result<(), Fault> {
+    let bytes = payload.len();
+    if bytes > limit {
+        return Err(Fault::new(
             Kind::TooLarge,
-            format!("the {noun} has {} bytes, more than the limit of {MAX_MESSAGE}", payload.len()),
-        )),
-        Err(error) => {
-            Err(Fault::new(Kind::Encoding, format!("the {noun} cannot be encoded: {error}. {ENCODING_ADVICE}")))
-        }
+            format!("the {noun} has {bytes} bytes, more than the limit of {limit}"),
+        ));
     }
+    Ok(())
 }
 
 /// The sender of an ask.
@@ -174,11 +186,12 @@ pub(crate) enum Unhandled<M> {
 }
 
 impl<M: ShardMessage> Caller<M> {
-    fn reply(self, result: M::Result) {
+    fn reply(self, result: M::Result, limit: usize) {
         match self {
             Self::Local { sender, .. } => drop(sender.send(Ok(result))),
             Self::Remote(responder) => {
-                let encoded = encode(&result, "reply").map_err(|fault| Fault { kind: Kind::BadReply, ..fault });
+                let encoded =
+                    encode_within(&result, "reply", limit).map_err(|fault| Fault { kind: Kind::BadReply, ..fault });
                 responder.respond(encoded.as_deref());
             }
         }
@@ -218,9 +231,10 @@ impl<M: ShardMessage> Job for TypedJob<M> {
             Some(Caller::Remote(responder)) => Some(Caller::Remote(responder.admit(mailbox)?)),
             other => other,
         };
+        let limit = mailbox.limits.max_message;
         let reply = move |result: Option<M::Result>| {
             if let Some((caller, result)) = caller.zip(result) {
-                caller.reply(result);
+                caller.reply(result, limit);
             }
         };
         match span.in_scope(|| handler(target, message))? {

@@ -168,6 +168,11 @@ impl Link {
         self.is_silent.load(Ordering::Relaxed)
     }
 
+    /// Returns `true` if the link is silent or has ended.
+    pub(crate) fn is_down(&self) -> bool {
+        self.is_silent() || self.state.lock().closed.is_some()
+    }
+
     /// Sends a request once, and waits for the response until the request's deadline.
     pub(crate) async fn request(&self, request: Outgoing, max_bytes: usize) -> Response {
         let deadline = request.deadline;

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::handler::Job;
 use super::scope::Handling;
-use super::{Fault, Kind, Settings};
+use super::{Fault, Kind, Limits, Settings};
 
 pub(crate) struct Mailbox {
     /// The number by which requests address the receiver.
@@ -19,8 +19,7 @@ pub(crate) struct Mailbox {
     pub(crate) calls: AtomicUsize,
     /// The size of the state that the latest run received.
     pub(crate) state_bytes: AtomicUsize,
-    max_count: usize,
-    max_bytes: usize,
+    pub(crate) limits: Limits,
     /// Stays set during a drain. Up to date only while `state` is locked.
     is_open: AtomicBool,
     state: Mutex<State>,
@@ -50,6 +49,11 @@ struct State {
 }
 
 impl State {
+    #[inline]
+    fn has_room(&self, max_count: usize, max_bytes: usize) -> bool {
+        self.queue.len() + self.unfinished < max_count && self.bytes < max_bytes
+    }
+
     fn has_shallower_than(&self, depth: u8) -> bool {
         self.unfinished_by_depth.range(..depth).any(|(_, count)| *count > 0)
             || self.queue.iter().any(|queued| queued.depth < depth)
@@ -129,12 +133,15 @@ impl Queued {
 
 impl Mailbox {
     pub(crate) fn new(shard: u32, settings: &Settings) -> Self {
+        Self::with_limits(shard, settings.limits())
+    }
+
+    pub(crate) fn with_limits(shard: u32, limits: Limits) -> Self {
         Self {
             shard,
             calls: AtomicUsize::new(0),
             state_bytes: AtomicUsize::new(0),
-            max_count: settings.max_count,
-            max_bytes: settings.max_bytes,
+            limits,
             is_open: AtomicBool::new(false),
             state: Mutex::default(),
         }
@@ -147,7 +154,7 @@ impl Mailbox {
 
     /// Queues the job that `pack` makes of a message, and returns its id. Returns the message if it is not admitted.
     /// Only an ask has a deadline.
-    pub(crate) fn post<M>(
+    pub(crate) fn post<M: 'static>(
         &self,
         message: M,
         bytes: usize,
@@ -160,7 +167,11 @@ impl Mailbox {
         if !self.is_open() || (state.is_draining && !may_be_awaited()) {
             return Err((message, Fault::NOT_RUNNING));
         }
-        if state.queue.len() + state.unfinished >= self.max_count || state.bytes >= self.max_bytes {
+        let Limits { max_count, max_bytes, is_urgent, .. } = self.limits;
+        // The reserve for urgent messages is half of each limit.
+        let has_reserve = || state.has_room(max_count + max_count / 2, max_bytes + max_bytes / 2);
+        let has_room = state.has_room(max_count, max_bytes) || (is_urgent(&message) && has_reserve());
+        if !has_room {
             let text = "the receiver's mailbox is full; send less, or raise a shard table's max_queued";
             return Err((message, Fault::fixed(Kind::Full, text)));
         }
@@ -260,7 +271,7 @@ impl Mailbox {
     /// wait, and a mailbox that is less than half full stays so.
     pub(crate) fn give_way(&self, gives_way: bool) {
         let mut state = self.state.lock();
-        let half = self.max_count / 2;
+        let half = self.limits.max_count / 2;
         let limit = if state.queue.len() < half { half } else { usize::MAX };
         state.gives_way_below = (gives_way && state.queue.len() > 1 && !state.is_draining).then_some(limit);
         let receiver = state.receiver.clone().filter(|_| !state.queue.is_empty());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, MAX_TRACE_CONTEXT, Request, Verb};
+use annulus_core::sharding::frame::{Frame, MAX_TRACE_CONTEXT, Request, Verb};
 use futures_util::StreamExt as _;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -17,7 +17,7 @@ use super::access::Access;
 use super::connection::{Connection, HANDSHAKE_TIMEOUT, MAX_TLS_AGE, unexpected_frame};
 use super::outbox::Outbox;
 use super::sockets::Listener;
-use super::{Fault, Tasks};
+use super::{Fault, Limits, Tasks};
 use crate::actors::slice::when_woken;
 use crate::transport::Stream;
 
@@ -34,6 +34,9 @@ pub(crate) trait Service: Send + Sync + 'static {
     /// Fails unless this is the process that a peer's greeting names.
     fn identify(&self, wanted: u64) -> Result<(), Fault>;
 
+    /// Returns the limits on the size of a request, and on the unsent responses of each connection.
+    fn limits(&self) -> Limits;
+
     /// Queues a request, or responds to it. The server sends an error as the response.
     fn dispatch(&self, request: &Request<'_>, trace_context: &[u8], outbox: &Arc<Outbox>) -> Result<(), Fault>;
 }
@@ -42,8 +45,6 @@ pub(crate) struct Server<S> {
     pub(crate) service: S,
     pub(crate) access: Access,
     pub(crate) tasks: Tasks,
-    /// The limit on the unsent responses of each connection.
-    pub(crate) max_bytes: usize,
 }
 
 impl<S: Service> Server<S> {
@@ -56,7 +57,7 @@ impl<S: Service> Server<S> {
             let mut incoming = listener.incoming;
             while let Some((stream, from)) = incoming.next().await {
                 if connections.len() < MAX_CONNECTIONS {
-                    let outbox = Outbox::new(server.max_bytes);
+                    let outbox = Outbox::new(server.service.limits().max_bytes);
                     let session = Session { server: server.clone(), outbox, closing: closing.clone() };
                     server.tasks.spawn(connections.track_future(async move {
                         if let Err(error) = session.run(stream, from).await {
@@ -123,8 +124,9 @@ impl<S: Service> Session<S> {
         connection.has_ticked(cx)?;
         // Each further response wakes the task, as does the socket when it has room again.
         let _ = connection.poll_write(cx, |cx, into| self.outbox.take(cx, into))?;
+        let max_message = self.server.service.limits().max_message;
         while !self.outbox.is_full() {
-            match connection.next_frame(MAX_MESSAGE)? {
+            match connection.next_frame(max_message)? {
                 Some(Frame::Request(Request { verb: Verb::TRACE_CONTEXT, payload, .. })) => {
                     if payload.len() <= MAX_TRACE_CONTEXT {
                         payload.clone_into(trace_context);
@@ -149,8 +151,9 @@ impl<S: Service> Session<S> {
     fn poll_expired(&self, connection: &mut Connection, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         connection.has_ticked(cx)?;
         let _ = connection.poll_write(cx, |cx, into| self.outbox.take(cx, into))?;
+        let max_message = self.server.service.limits().max_message;
         while !self.outbox.has_all_responses() && !self.outbox.is_full() {
-            match connection.next_frame(MAX_MESSAGE)? {
+            match connection.next_frame(max_message)? {
                 Some(Frame::Request(Request { verb: Verb::PING, id, .. })) => self.outbox.respond(id, Ok(&[])),
                 Some(_) => return Poll::Ready(Ok(())),
                 None => ready!(connection.poll_read(cx))?,
@@ -171,8 +174,9 @@ impl<S: Service> Session<S> {
         poll_fn(|cx| connection.poll_write(cx, |cx, into| self.outbox.take(cx, into))).await?;
         if is_complete {
             connection.send(Frame::Close).await?;
+            let max_message = self.server.service.limits().max_message;
             // Closing a socket with unread input resets it, which can destroy the frames that were just sent.
-            while connection.receive(MAX_MESSAGE, |_| ()).await.is_ok() {}
+            while connection.receive(max_message, |_| ()).await.is_ok() {}
         }
         Ok(())
     }

@@ -59,6 +59,18 @@ pub struct Request {
     pub body: Body,
 }
 
+impl Request {
+    /// Returns the size of the encoded rows and of the record in this request.
+    #[must_use]
+    pub fn carried_bytes(&self) -> usize {
+        let rows = match &self.body {
+            Body::Put { rows, .. } => rows.iter().map(|row| row.bytes.len()).sum(),
+            _ => 0,
+        };
+        rows + self.record.as_ref().map_or(0, |record| record.len())
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
     /// The record that the replica had saved after it had done the work.

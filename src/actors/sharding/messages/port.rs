@@ -7,6 +7,7 @@ use annulus_core::sharding::frame::{Request, Verb};
 use bytes::Bytes;
 
 use super::{Exchange, Fault, IN_TRANSIT, Kind, departure};
+use crate::actors::messages::Limits;
 use crate::actors::messages::outbox::Outbox;
 use crate::actors::messages::server::{Server, Service};
 use crate::actors::messages::sockets::Listener;
@@ -18,7 +19,6 @@ pub(super) async fn run(table: Arc<Table>, exchange: Arc<Exchange>, listener: Li
         service: Port { table: table.clone(), exchange: exchange.clone(), incarnation },
         access: exchange.access.clone(),
         tasks: exchange.tasks.clone(),
-        max_bytes: exchange.settings.max_bytes,
     };
     let end = async {
         tokio::select! {
@@ -42,6 +42,10 @@ impl Service for Port {
             return Err(Fault::fixed(Kind::Unavailable, "the port belongs to another process or table"));
         }
         Ok(())
+    }
+
+    fn limits(&self) -> Limits {
+        self.exchange.settings.limits()
     }
 
     fn dispatch(&self, request: &Request<'_>, trace_context: &[u8], outbox: &Arc<Outbox>) -> Result<(), Fault> {
