@@ -77,6 +77,8 @@ use crate::transport::MemoryNetwork;
 use annulus_core::ring::Operation;
 use annulus_core::wire::message::MemberState;
 
+#[cfg(feature = "messages")]
+pub use self::conformance::rows::check_row_store;
 pub use self::conformance::{ConformanceError, Violation, check_backend};
 #[cfg(feature = "durable")]
 use crate::env::device::Device;

@@ -26,6 +26,7 @@ mod refused_writes;
 mod removals;
 mod restores;
 mod root;
+mod row_stores;
 mod settings;
 mod shared_watches;
 mod write_confirmation;

@@ -1,6 +1,8 @@
 //! The conformance suite for backends.
 
 mod parallel;
+#[cfg(feature = "messages")]
+pub(super) mod rows;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -33,7 +35,7 @@ const MAX_TESTED_VALUE: usize = 2 << 20;
 const MAX_TESTED_KEY: usize = 1024;
 const MAX_TESTED_BATCH: usize = 1024;
 
-/// A rule that a backend broke.
+/// A rule that a backend or a store of rows broke.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Violation {
@@ -45,7 +47,7 @@ pub struct Violation {
     pub observed: String,
 }
 
-/// The error of [`check_backend`]. Its `Debug` output is the same readable report as its `Display` output.
+/// The error of a conformance suite. Its `Debug` output is the same readable report as its `Display` output.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConformanceError {
@@ -55,7 +57,7 @@ pub struct ConformanceError {
 
 impl fmt::Display for ConformanceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the backend does not conform")?;
+        f.write_str("the store does not conform")?;
         self.violations.iter().try_for_each(|Violation { rule, requirement, observed }| {
             write!(f, "\n\nrule `{rule}`: {requirement}\nobserved: {observed}")
         })

@@ -34,7 +34,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub(crate) fn encode(row: &impl Row, max_bytes: usize) -> ScannedRow<Self> {
+    /// Encodes a row in at most `max_bytes`.
+    pub fn encode(row: &impl Row, max_bytes: usize) -> ScannedRow<Self> {
         let key = row.key();
         let reason = match to_payload(row) {
             Ok(bytes) if bytes.len() <= max_bytes => return Ok(Self { key, bytes, expiry: expiry(row) }),
@@ -45,7 +46,7 @@ impl Entry {
     }
 
     /// Decodes a row in order to store it. Fails if this version of the application would store something else.
-    fn decode_whole<R: Row>(&self) -> Result<R, String> {
+    pub fn decode_whole<R: Row>(&self) -> Result<R, String> {
         let row: R = from_payload(&self.bytes)?;
         if row.key() != self.key {
             return Err(format!("this version of the program gives it the key {}", row.key()));
@@ -63,7 +64,7 @@ impl Entry {
 
     /// Returns a hash that does not depend on the order of a map's entries. Each message has another salt, so that no
     /// collision lasts.
-    pub(crate) fn digest(&self, tenant: &str, salt: u64) -> u64 {
+    pub fn digest(&self, tenant: &str, salt: u64) -> u64 {
         let sorted = from_payload::<Value>(&self.bytes).and_then(|value| to_payload(&value));
         let mut hasher = SipHasher13::new_with_keys(salt, tenant.len() as u64);
         hasher.write(tenant.as_bytes());
