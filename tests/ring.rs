@@ -2,8 +2,10 @@
 
 mod balance;
 mod cortex;
+mod data_in_place;
 mod fleet_faults;
 mod hand_over;
+mod hand_over_calls;
 mod instance_problems;
 mod leaves;
 mod lookups;
@@ -16,7 +18,6 @@ mod past_faults;
 mod range_changes;
 mod restarts;
 mod routing;
-mod transfers;
 mod vectors;
 mod verdict;
 mod wrong_settings;

@@ -2,12 +2,12 @@
 //! joined ring.
 
 pub(crate) mod hand_over;
+pub(crate) mod instance_options;
 pub(crate) mod range_change;
 pub(crate) mod read_only;
 pub(crate) mod reports;
 pub(crate) mod shared;
 pub(crate) mod tokens_file;
-pub(crate) mod transfers;
 mod write;
 
 use std::path::PathBuf;
@@ -23,9 +23,9 @@ use annulus_core::swim::Member;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
+use self::hand_over::HandOverReason;
 use self::read_only::Flag;
 use self::shared::{HeartbeatShared, OwnInstance};
-use self::transfers::HandOverReason;
 use crate::actors::diagnostics::events::NodeEvent;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::protocol::{RefreshHealth, RingObserved, SetReadOnly, Shutdown, drillable};
@@ -121,16 +121,16 @@ impl Heartbeat {
                 Output::HandOver { id, leaving } => self.hand_over(id, leaving, ctx),
                 Output::HandOverLate { proceeds } => {
                     self.record_hand_over(false);
-                    if let Some(transfers) = &self.shared.transfers {
-                        transfers.give_up(&self.shared, self.lifecycle.is_leaving(), proceeds);
+                    if let Some(hand_overs) = &self.shared.hand_overs {
+                        hand_overs.give_up(&self.shared, self.lifecycle.is_leaving(), proceeds);
                     }
                 }
                 Output::Ready => tracing::info!(ring = %self.shared.ring, "instance is ready"),
                 Output::Finished => {
                     let error = self.last_error.as_deref().unwrap_or("the store did not respond in time");
                     let unwritten = self.lifecycle.unwritten().map(|what| format!("{what}: {error}"));
-                    let unsent = self.shared.transfers.as_ref().and_then(|transfers| transfers.unfinished());
-                    let failures: Vec<_> = unsent.into_iter().chain(unwritten).collect();
+                    let unfinished = self.shared.hand_overs.as_ref().and_then(|hand_overs| hand_overs.unfinished());
+                    let failures: Vec<_> = unfinished.into_iter().chain(unwritten).collect();
                     let result = if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) };
                     self.shared.finished.send_replace(Some(result));
                 }
@@ -145,11 +145,11 @@ impl Heartbeat {
 
     /// Starts the hand-over of a join or a leave.
     fn hand_over(&mut self, id: u64, leaving: bool, ctx: &mut Context<Self>) {
-        let Some(transfers) = self.shared.transfers.clone() else { return };
+        let Some(hand_overs) = self.shared.hand_overs.clone() else { return };
         self.hand_over_started = leaving.then(|| self.shared.env.instant());
         let reason = HandOverReason::of(&self.lifecycle, leaving);
         let shared = self.shared.clone();
-        let work = async move { transfers.run(&shared, reason).await };
+        let work = async move { hand_overs.run(&shared, reason).await };
         ctx.spawn(work.into_actor(self).map(move |is_done, this, ctx| {
             if is_done {
                 this.record_hand_over(true);

@@ -56,7 +56,7 @@ use super::diagnostics::exit::Exit;
 use super::gossip::catch_up::CatchUp;
 use super::gossip::propagation::Propagation;
 use super::gossip::shared::GossipShared;
-use super::heartbeat::hand_over::{InstanceOptions, ShardSizes};
+use super::heartbeat::instance_options::{InstanceOptions, ShardSizes};
 use super::membership::members::Members;
 use super::membership::shared::JoinState;
 use super::migration::mirror::Mirror;

@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Node, cbor_codec};
-use crate::actors::heartbeat::hand_over::InstanceOptions;
-use crate::actors::heartbeat::transfers::{HandOver, TransferCallback};
+use crate::actors::heartbeat::hand_over::{HandOver, HandOverCallback};
+use crate::actors::heartbeat::instance_options::InstanceOptions;
 use crate::actors::supervision::supervisor::ExitGuard;
 use crate::actors::system::advertised_address::resolve_advertise_addr;
 use crate::actors::system::backends::Backends;
@@ -179,45 +179,36 @@ impl NodeBuilder {
         self
     }
 
-    /// Registers a callback that copies data when keys change owners in `ring`, or in a tenant's shard of it.
+    /// Registers a callback that runs before this node's instance in `ring` serves, and after it has stopped serving.
+    /// Use it to warm a cache or to flush a buffer. It moves no data between instances; for that, see
+    /// `docs/replication.md` in the repository.
     ///
-    /// The callback receives a [`HandOver`] with its [reason](crate::HandOverReason) and the copies to make. It is
-    /// called while the instance joins, while it leaves, and in between whenever a tenant's shard can have changed.
-    /// `docs/replication.md` in the repository is the guide.
+    /// At every start, also after a crash, the instance is JOINING and the node is not ready until the callback has
+    /// succeeded. At a shutdown, the instance is LEAVING while the callback runs. [`HandOver`] has the
+    /// [reason](crate::HandOverReason).
     ///
     /// ```
-    /// # use annulus::ring::{RingInstance, Transfer};
-    /// # use annulus::{Config, HandOver, Node};
-    /// # async fn tenants_of(_: &RingInstance) -> std::io::Result<Vec<String>> { Ok(Vec::new()) }
-    /// # async fn copy(_: &str, _: &Transfer) -> std::io::Result<()> { Ok(()) }
+    /// # use annulus::{Config, HandOver, HandOverReason, Node};
+    /// # async fn warm_cache() -> std::io::Result<()> { Ok(()) }
+    /// # async fn flush() -> std::io::Result<()> { Ok(()) }
     /// async fn hand_over(hand_over: HandOver) -> std::io::Result<()> {
-    ///     let mut tenants = std::collections::BTreeSet::new();
-    ///     for source in hand_over.sources() {
-    ///         tenants.extend(tenants_of(&source).await?);
+    ///     match hand_over.reason() {
+    ///         HandOverReason::Joining | HandOverReason::Returning => warm_cache().await,
+    ///         _ => flush().await,
     ///     }
-    ///     for tenant in tenants {
-    ///         for transfer in hand_over.transfers(&tenant) {
-    ///             copy(&tenant, &transfer).await?;
-    ///         }
-    ///     }
-    ///     Ok(())
     /// }
     /// # fn example(config: Config) {
     /// let node = Node::builder(config).try_hand_over("ingester", hand_over);
     /// # }
     /// ```
     ///
-    /// After an error or a panic, the node reports the problem `hand_over_failed`, and repeats the call with the
-    /// current ring. A call for a join or for a change of the ring is repeated until it succeeds. A join that exceeds
-    /// `hand_over_timeout` stays JOINING with the problem `hand_over_late`, and starts again with twice the limit. A
-    /// leave gives up at that timeout, and [`Node::leave`] reports the hand-over as unfinished.
-    ///
-    /// A LEAVING instance must refuse data. The failure of a call that sends data is therefore only logged while a
-    /// receiver is healthy and LEAVING, and for the first 3 s, in which the ring may not show that yet.
+    /// After an error or a panic, the node reports the problem `hand_over_failed`, and repeats the call. A join that
+    /// exceeds `hand_over_timeout` stays JOINING with the problem `hand_over_late`, and starts again with twice the
+    /// limit. A leave gives up at that timeout, and [`Node::leave`] reports the hand-over as unfinished.
     ///
     /// The future runs outside the node's thread and may block. It is dropped if it is no longer needed or exceeds
-    /// `hand_over_timeout`, so it must be safe to repeat. Calls do not overlap, except that a leave begins without
-    /// waiting for the call for an earlier change.
+    /// `hand_over_timeout`, so it must be safe to repeat. A future that is blocking at that moment can overlap the next
+    /// call.
     ///
     /// A ring has one callback, so this replaces an earlier one.
     pub fn try_hand_over<F, E>(
@@ -230,7 +221,7 @@ impl NodeBuilder {
         E: Display,
     {
         // The alternate form includes the causes of an `anyhow::Error`.
-        let callback: TransferCallback = Arc::new(move |call| {
+        let callback: HandOverCallback = Arc::new(move |call| {
             let work = hand_over(call);
             Box::pin(async move { work.await.map_err(|error| format!("{error:#}")) })
         });
@@ -245,7 +236,7 @@ impl NodeBuilder {
     /// size. The function is called for every such lookup, on the caller's thread, so it should only read memory. Its
     /// result may change over time, and must be the same on all nodes.
     ///
-    /// To move the tenants' data, use [`try_hand_over`](Self::try_hand_over).
+    /// A changed size moves no data. Replicated rows have shard sizes of their own.
     pub fn shard_sizes(mut self, size: impl Fn(&str, &str) -> usize + Send + Sync + 'static) -> Self {
         self.instance_options.shard_sizes = Some(Arc::new(size));
         self

@@ -16,7 +16,7 @@ use super::error::WaitError;
 use super::ring::RingHandle;
 use super::wait;
 use crate::actors::diagnostics::exit::Exit;
-use crate::actors::heartbeat::hand_over::ShardSizes;
+use crate::actors::heartbeat::instance_options::ShardSizes;
 use crate::actors::ring::partitions::shared::{PartitionRingError, PartitionRingShared};
 use crate::task::watch;
 

@@ -20,7 +20,7 @@ use super::status::RingStatus;
 use super::verdict::RingVerdict;
 use super::wait;
 use crate::actors::diagnostics::exit::Exit;
-use crate::actors::heartbeat::hand_over::ShardSizes;
+use crate::actors::heartbeat::instance_options::ShardSizes;
 use crate::actors::heartbeat::shared::{HeartbeatShared, OwnInstance};
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::protocol::SetReadOnly;
@@ -231,9 +231,6 @@ impl RingHandle {
     /// `lookback`, because they may still hold the tenant's data. Use it to read, with [`Shard::get_all`].
     ///
     /// The lookback covers instances that joined or became read-only. It does not cover an earlier, larger size.
-    ///
-    /// If instances hand their data over, look them up with [`Operation::WriteNoExtend`]. [`Operation::Read`] also
-    /// counts a LEAVING instance, which may have entered the shard without its data.
     #[must_use]
     pub fn tenant_shard_with_lookback(&self, tenant: &str, lookback: Duration) -> Shard {
         self.shuffle_shard_with_lookback(tenant, self.shard_size(tenant).unwrap_or(0), lookback)

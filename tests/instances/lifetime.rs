@@ -84,9 +84,6 @@ fn the_actor_serves_both_hand_overs_and_finishes_its_handlers_before_the_leave_r
             let peer = handles.lock()[&0].clone();
             let results = results.clone();
             async move {
-                if hand_over.reason() == HandOverReason::Changed {
-                    return Ok(());
-                }
                 for wait in [1, 20] {
                     tokio::time::sleep(wait * SECOND).await;
                     let result = peer.ask_id("node-1", Do::List).await;

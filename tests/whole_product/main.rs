@@ -20,7 +20,6 @@ mod departures;
 mod faults;
 mod fleet;
 mod history;
-mod ingesters;
 mod messages;
 mod operator;
 mod oracle;

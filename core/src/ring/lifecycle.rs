@@ -109,8 +109,7 @@ pub enum Output {
         /// The other process's address.
         addr: String,
     },
-    /// The application must fetch or transfer its data before the instance proceeds. Respond with
-    /// [`Input::HandedOver`].
+    /// The application must warm up or flush before the instance proceeds. Respond with [`Input::HandedOver`].
     HandOver {
         /// The id to pass back.
         id: u64,
@@ -189,7 +188,7 @@ pub struct LifecycleDurable {
     unwritten: Option<&'static str>,
     hand_over: Option<PendingHandOver>,
     name: Option<NameGuard>,
-    /// Whether the instance found the LEAVING entry of its previous run.
+    /// Whether the instance found the ACTIVE or LEAVING entry of its previous run.
     returned: bool,
     /// Whether the shutdown removes the entry.
     unregisters: bool,
@@ -387,7 +386,7 @@ impl Lifecycle {
         matches!(self.life.phase, Leaving { .. } | Sleeping { .. } | Unregistering { .. } | Finished)
     }
 
-    /// Returns `true` if the instance has resumed the entry that its previous run left as LEAVING.
+    /// Returns `true` if the instance has resumed the entry that its previous run left as ACTIVE or LEAVING.
     #[must_use]
     pub fn has_returned(&self) -> bool {
         self.life.returned

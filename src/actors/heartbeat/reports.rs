@@ -83,16 +83,14 @@ pub(super) fn hand_over_late(shared: &HeartbeatShared, error: Option<&str>, proc
         |error| format!("The hand-over callback last failed with: {error}"),
     );
     let effect = match proceeds {
-        true => "and the instance stopped waiting. Data written earlier may be missing on the new owners",
+        true => "and the instance stopped waiting",
         false => {
-            "so the instance stays JOINING and repeats the hand-over. To serve without the data, restart it with \
-                  join_without_hand_over: true"
+            "so the instance stays JOINING and repeats the hand-over. To serve without it, restart the node with \
+             join_without_hand_over: true"
         }
     };
-    let text = format!(
-        "the application did not finish transferring data between the old and new owners within hand_over_timeout \
-         ({limit}), {effect}. {advice}"
-    );
+    let text =
+        format!("the application's hand-over did not finish within hand_over_timeout ({limit}), {effect}. {advice}");
     if proceeds {
         shared.events.raise_for(ONE_OFF_TTL, ProblemCode::HandOverLate, &shared.ring, Severity::Warning, text);
     } else {
@@ -107,16 +105,16 @@ pub(super) fn join_ended(shared: &HeartbeatShared) {
     }
 }
 
-/// Clears the report of a failed hand-over.
-pub(super) fn hand_over_succeeded(shared: &HeartbeatShared) {
+/// Clears the report of a failed hand-over, which is no longer repeated.
+pub(super) fn hand_over_ended(shared: &HeartbeatShared) {
     shared.events.clear(ProblemCode::HandOverFailed, &shared.ring);
 }
 
 /// Reports that a hand-over has failed, and is repeated.
 pub(super) fn hand_over_failed(shared: &HeartbeatShared, error: &str) {
     let text = format!(
-        "the application's hand-over callback failed, and is repeated: {error}. Until it succeeds, the new owners of \
-         some keys lack their data, so start and stop no further instances"
+        "the application's hand-over callback failed, and is repeated: {error}. The instance's join or leave waits \
+         for it"
     );
     shared.events.raise(ProblemCode::HandOverFailed, &shared.ring, Severity::Warning, text);
 }

@@ -10,10 +10,9 @@ use annulus_core::ring::lifecycle::{LifecycleConfig, LifecycleDurable};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
+use super::hand_over::HandOvers;
 use super::read_only::ReadOnlyFile;
-use super::transfers::Transfers;
 use crate::actors::diagnostics::events::EventHub;
-use crate::actors::diagnostics::exit::Exit;
 #[cfg(feature = "messages")]
 use crate::actors::instances::{OwnActors, registration::Registration};
 use crate::actors::membership::members::Members;
@@ -88,9 +87,7 @@ pub(crate) struct HeartbeatShared {
     /// Whether the next shutdown removes the instance from the ring.
     pub(crate) unregisters: AtomicBool,
     /// The callback from `NodeBuilder::try_hand_over`, with its progress.
-    pub(crate) transfers: Option<Arc<Transfers>>,
-    /// How the node ended, once it has.
-    pub(crate) exit: watch::Receiver<Option<Exit>>,
+    pub(crate) hand_overs: Option<Arc<HandOvers>>,
     /// The result of leaving the ring, once finished. An error names the write that failed and the cause.
     pub(crate) finished: watch::Sender<Option<Result<(), String>>>,
     pub(crate) counts: LifecycleMetrics,

@@ -16,11 +16,11 @@ use parking_lot::Mutex;
 use super::isolated_ring::JoinedRing;
 use super::spawner::Spawner;
 use crate::actors::diagnostics::events::EventHub;
-use crate::actors::heartbeat::hand_over::InstanceOptions;
+use crate::actors::heartbeat::hand_over::HandOvers;
+use crate::actors::heartbeat::instance_options::InstanceOptions;
 use crate::actors::heartbeat::read_only::ReadOnlyFile;
 use crate::actors::heartbeat::shared::{HeartbeatShared, LifecycleMetrics, OwnInstance};
 use crate::actors::heartbeat::tokens_file;
-use crate::actors::heartbeat::transfers::Transfers;
 use crate::actors::heartbeat::{Heartbeat, reports};
 #[cfg(feature = "messages")]
 use crate::actors::instances::OwnActors;
@@ -34,7 +34,7 @@ use crate::actors::ring::watcher::{RingWatcher, write_check};
 use crate::config::spread_minimizing::{self, SpreadPosition};
 use crate::config::{Config, RingConfig, TokenStrategy};
 use crate::stores::timed::NodeStore;
-use crate::task::{self, watch};
+use crate::task::watch;
 
 /// One ring of the node.
 pub(crate) struct RingEntry {
@@ -199,9 +199,7 @@ fn start_heartbeat(
     events: &EventHub,
     instance_options: &InstanceOptions,
 ) -> (Arc<HeartbeatShared>, Addr<Heartbeat>) {
-    let callback = instance_options.hand_overs.get(&ring.name);
-    let transfers =
-        callback.map(|callback| Arc::new(Transfers::new(callback.clone(), instance_options.shard_sizes.clone())));
+    let hand_overs = HandOvers::of(instance_options, &ring.name).map(Arc::new);
     let (generator, join_behind) = generator(config, ring);
     let tokens_file = (!ring.tokens_file_path.is_empty()).then(|| PathBuf::from(&ring.tokens_file_path));
     let tokens = tokens_file.as_deref().map(|path| reports::loaded(events, ring, path, tokens_file::load(path)));
@@ -227,7 +225,7 @@ fn start_heartbeat(
             observe_period: ring.observe_period,
             join_after: ring.join_after,
             join_behind,
-            hand_over: callback.is_some().then_some(ring.hand_over_timeout),
+            hand_over: hand_overs.is_some().then_some(ring.hand_over_timeout),
             joins_without_hand_over: ring.join_without_hand_over,
             min_ready_duration: ring.min_ready_duration,
             final_sleep: ring.final_sleep,
@@ -256,8 +254,7 @@ fn start_heartbeat(
         events: events.clone(),
         durable: Arc::default(),
         unregisters: AtomicBool::new(ring.unregister_on_shutdown),
-        transfers,
-        exit: spawner.tree.exit(),
+        hand_overs,
         finished: watch::Sender::new(None),
         counts: LifecycleMetrics::default(),
         #[cfg(feature = "messages")]
@@ -266,8 +263,5 @@ fn start_heartbeat(
     #[cfg(feature = "messages")]
     spawner.spawn_task(shared.actors.stop_when_dropped());
     let address = spawner.spawn_in(context, format!("heartbeat/{}", ring.name), Heartbeat::new(shared.clone()));
-    if let Some(transfers) = shared.transfers.clone() {
-        task::spawn_local(transfers.follow(shared.clone()));
-    }
     (shared, address)
 }

@@ -40,7 +40,7 @@ pub struct LifecycleConfig {
     /// An instance that must have tokens before this one takes any. The wait is limited to five minutes. Default none.
     pub join_behind: Option<String>,
     /// The time limit for a hand-over. If set, [`Output::HandOver`](super::Output::HandOver) asks the application to
-    /// fetch its data while JOINING and to transfer it while LEAVING. Default none.
+    /// warm up while JOINING and to flush while LEAVING. Default none.
     pub hand_over: Option<Duration>,
     /// Whether a join proceeds when its hand-over exceeds the limit. Default `false`, which repeats the hand-over.
     pub joins_without_hand_over: bool,

@@ -37,7 +37,7 @@ pub struct Edit {
     pub num_tokens: usize,
     /// How tokens are generated.
     pub generator: TokenGenerator,
-    /// Whether the instance must fetch its data before serving.
+    /// Whether the instance must complete a hand-over before serving.
     pub hands_over: bool,
     /// Unix time in seconds that never goes back: the latest wall-clock reading plus the time elapsed since.
     pub passed: i64,
@@ -67,7 +67,7 @@ pub struct Findings {
     pub forgotten: Vec<Arc<str>>,
     /// Dead instances that were not removed, and the reason.
     pub held_back: Option<DeferredRemovals>,
-    /// Whether a registration found the LEAVING entry of a previous run.
+    /// Whether a registration found the ACTIVE or LEAVING entry of a previous run.
     pub returned: bool,
     /// If a registration found that the ring has another name, the instance that gave it that name.
     pub name_holder: Option<Arc<str>>,
@@ -289,18 +289,12 @@ impl Edit {
         entry.state = match old.state {
             // The previous run stopped while joining. Start over with the same tokens.
             InstanceState::Joining | InstanceState::Unknown(_) => InstanceState::Pending,
-            // The previous run may have handed its data to other instances. If hand-over is enabled, `serving`
-            // therefore makes the instance join again.
-            InstanceState::Leaving => {
+            // The previous run shut down or crashed. Without a hand-over, no later step changes the tokens, so apply a
+            // new token count here.
+            InstanceState::Leaving | InstanceState::Active => {
                 findings.returned = !old.tokens.is_empty();
                 self.adjust(&mut entry, current);
                 self.serving()
-            }
-            // No later step changes an ACTIVE instance's tokens, so apply a new token count here.
-            InstanceState::Active => {
-                self.adjust(&mut entry, current);
-                // Data for newly gained keys must be fetched before serving.
-                if entry.tokens.len() > old.tokens.len() { self.serving() } else { InstanceState::Active }
             }
             state => state,
         };

@@ -62,7 +62,7 @@ impl Lifecycle {
         if behind.is_some_and(|id| !has_joined(id)) { until + MAX_JOIN_BEHIND_WAIT } else { until }
     }
 
-    /// Asks the application to fetch or transfer its data, if hand-over is enabled.
+    /// Asks the application to warm up or to flush, if hand-over is enabled.
     fn hand_over(&mut self, now: Now, leaving: bool) {
         if let Some(limit) = self.config.hand_over {
             self.request_hand_over(now, limit, leaving);
@@ -83,7 +83,7 @@ impl Lifecycle {
         }
     }
 
-    /// Repeats a join's hand-over that has timed out. The limit doubles, because the transfer may be slow and not hung.
+    /// Repeats a join's hand-over that has timed out. The limit doubles, because the callback may be slow and not hung.
     fn repeat_late_hand_over(&mut self, now: Now) {
         if let Some(late) = self.life.hand_over.filter(|pending| now.mono >= pending.until) {
             self.outputs.push_back(Output::HandOverLate { proceeds: false });
@@ -176,6 +176,8 @@ impl Lifecycle {
 
     pub(super) fn cas_done(&mut self, now: Now, id: u64, result: Result<Option<Instance>, String>, findings: Findings) {
         let Some((_, edit)) = self.in_flight.take_if(|(running, _)| *running == id) else { return };
+        // A write that is reported as failed may have replaced the previous run's entry.
+        self.life.returned |= findings.returned;
         let Ok(stored) = result else {
             self.regenerate |= matches!(edit.action, Action::RegenerateTokens | Action::Join { .. });
             return self.cas_failed(now);
@@ -220,7 +222,6 @@ impl Lifecycle {
         self.failures = 0;
         self.retry_at = None;
         self.wrote = true;
-        self.life.returned |= findings.returned;
         self.evidence.confirmed(now.mono);
         self.life.confirmed = Some(now.mono);
         self.life.own.timestamp = stored.timestamp;

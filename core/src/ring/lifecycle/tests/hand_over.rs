@@ -1,4 +1,4 @@
-//! Tests the application's data hand-over while an instance joins or leaves, and instances that join one at a time.
+//! Tests the application's hand-over while an instance joins or leaves, and instances that join one at a time.
 
 use super::*;
 
@@ -62,16 +62,31 @@ fn hung_hand_over_times_out_and_is_reported() {
 }
 
 #[test]
-fn returning_instance_repeats_the_hand_over_unless_it_was_still_active() {
-    let returning = |found: Desc| {
+fn an_instance_returns_through_a_hand_over_after_a_shutdown_or_a_crash() {
+    let has_returned = |found: Desc| {
         let mut world = World::new(LifecycleConfig { tokens: vec![1, 2, 3, 4], ..with_hand_over() }, found);
         world.pass(SECOND);
         assert_eq!(&*world.own().tokens, [1, 2, 3, 4]);
-        world.own().state
+        assert_eq!(world.states(), [Joining]);
+        world.core.has_returned()
     };
-    assert_eq!(returning(Desc::default()), Joining);
-    assert_eq!(returning(ring([("me", entry(Leaving, 990, &[1, 2, 3, 4]))])), Joining);
-    assert_eq!(returning(ring([("me", entry(Active, 990, &[1, 2, 3, 4]))])), Active);
+    assert!(!has_returned(Desc::default()));
+    assert!(!has_returned(ring([("me", entry(Joining, 990, &[1, 2, 3, 4]))])));
+    assert!(has_returned(ring([("me", entry(Leaving, 990, &[1, 2, 3, 4]))])));
+    assert!(has_returned(ring([("me", entry(Active, 990, &[1, 2, 3, 4]))])));
+}
+
+#[test]
+fn a_return_is_recognised_although_its_first_write_was_reported_as_failed() {
+    let mut world = World::new(with_hand_over(), ring([("me", entry(Active, 990, &[1, 2, 3, 4]))]));
+    world.down = true;
+    world.writes_when_down = true;
+    world.pass(SECOND);
+    assert_eq!(world.own().state, Pending);
+    world.down = false;
+    world.pass(SECOND * 10);
+    assert_eq!(world.own().state, Joining);
+    assert!(world.core.has_returned());
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use annulus::config::RingConfig;
 use annulus::instances::InstanceActors;
-use annulus::ring::{KeyRange, RingInstance, Transfer};
+use annulus::ring::{KeyRange, RingInstance};
 use annulus::{HandOver, HandOverReason, NodeBuilder, Operation, RingHandle, key_hash};
 use anyhow::Result;
 
@@ -87,34 +87,12 @@ impl Ingesters {
     }
 }
 
-/// Copies lines to their new replicas. The node repeats the call if it fails.
+/// The node repeats the call if it fails.
 async fn hand_over(hand_over: HandOver) -> Result<()> {
     // The log stays on disk through a restart, and the other two zones take the writes meanwhile.
     if matches!(hand_over.reason(), HandOverReason::Restarting | HandOverReason::Returning) {
         return Ok(());
     }
     let actors = hand_over.actors(ACTOR)?;
-    let mut tenants = BTreeSet::new();
-    for source in hand_over.sources() {
-        tenants.extend(actors.ask(&source, Tenants).await?);
-    }
-
-    // An ingester that is down must not hold up the copies to the others.
-    let mut result = Ok(());
-    for tenant in &tenants {
-        for transfer in hand_over.transfers(tenant) {
-            result = result.and(copy(&actors, tenant, transfer).await);
-        }
-    }
-    result
-}
-
-async fn copy(actors: &InstanceActors, tenant: &str, transfer: Transfer) -> Result<()> {
-    let mut read = Read { tenant: tenant.to_owned(), ranges: transfer.ranges, after: None };
-    loop {
-        let lines = actors.ask(&transfer.from, read.clone()).await?;
-        let Some(last) = lines.last() else { return Ok(()) };
-        read.after = Some(last.clone());
-        actors.ask(&transfer.to, Adopt(Push { tenant: tenant.to_owned(), lines })).await??;
-    }
+    Ok(())
 }

@@ -7,17 +7,17 @@ use annulus_core::ring::InstanceState;
 use crate::actors::heartbeat::shared::HeartbeatShared;
 
 /// Maximum wait for the local ring to show the instance as leaving. A Consul watch polls once a second.
-pub(super) const LEAVING_VISIBLE_TIMEOUT: Duration = Duration::from_secs(3);
+const LEAVING_VISIBLE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Waits until local lookups stop routing to this instance, because writes after the hand-over would be lost. The wait
-/// is bounded, because the data must be sent even if the store is down.
+/// Waits until local lookups stop routing to this instance, because a flush would miss later writes. The wait
+/// is bounded, because the callback must run even if the store is down.
 pub(super) async fn wait_until_unrouted(shared: &HeartbeatShared) {
     let patience = LEAVING_VISIBLE_TIMEOUT.min(shared.config.hand_over.unwrap_or_default() / 4);
     _ = tokio::time::timeout(patience, wait_for_own_state(shared, |own| own != Some(InstanceState::Active))).await;
 }
 
-/// Waits until the local snapshot has this instance. Snapshots of large rings are built on another thread. Until the
-/// first one is published, all keys would appear to be new.
+/// Waits until the local snapshot has this instance. Snapshots of large rings are built on another thread. Until one
+/// with the instance is published, the callback cannot look up the keys to warm.
 pub(super) async fn wait_until_listed(shared: &HeartbeatShared) {
     wait_for_own_state(shared, |own| own.is_some()).await;
 }

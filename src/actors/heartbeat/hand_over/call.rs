@@ -1,43 +1,30 @@
 //! The argument of the callback from `NodeBuilder::try_hand_over`.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+#[cfg(feature = "messages")]
 use std::sync::Arc;
 
 use annulus_core::ring::lifecycle::Lifecycle;
 use annulus_core::ring::{RingInstance, Transfer, TransferPlan};
-use parking_lot::Mutex;
 
-use crate::actors::heartbeat::hand_over::ShardSizes;
+use crate::actors::heartbeat::instance_options::ShardSizes;
 #[cfg(feature = "messages")]
 use crate::actors::instances::{InstanceActorError, InstanceActors, OwnActors};
-
-/// Shard sizes, by tenant.
-pub(super) type TenantSizes = BTreeMap<String, usize>;
-
-/// The tenants that a call has named, and the instances that their transfers go to.
-#[derive(Default)]
-pub(super) struct Named {
-    pub(super) tenants: TenantSizes,
-    pub(super) receivers: BTreeSet<Arc<str>>,
-}
 
 /// The reason for a [`HandOver`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HandOverReason {
-    /// The instance is new in the ring. It fetches the data of its keys before it becomes ACTIVE.
+    /// The ring has no entry for the instance, or one whose join has not ended. The instance is JOINING.
     Joining,
-    /// The instance is back after [`Restarting`](Self::Restarting). The transfers are those of a join. A service that
-    /// keeps its data on disk can skip them.
+    /// The instance has found its entry in the ring, after [`Restarting`](Self::Restarting) or a crash. It is JOINING.
+    ///
+    /// Work that every start needs belongs to [`Joining`](Self::Joining) too. That is the reason after a crash during
+    /// this call, and after a ring in gossip was lost in a stop of all nodes.
     Returning,
-    /// The ring or a tenant's shard size may have changed. The instance sends data to its new owners. Most of these
-    /// calls have no transfers.
-    Changed,
-    /// The instance is shutting down, but keeps its place in the ring. The transfers are those of a leave. A service
-    /// that keeps its data on disk can skip them.
+    /// The instance is shutting down, but keeps its place in the ring. It is LEAVING.
     Restarting,
-    /// The instance is leaving the ring for good. It sends all its data to the next owners.
+    /// The instance is leaving the ring for good. It is LEAVING.
     Leaving,
 }
 
@@ -64,9 +51,6 @@ pub struct HandOver {
     pub(super) actors: Arc<OwnActors>,
     pub(super) plan: TransferPlan,
     pub(super) shard_sizes: Option<ShardSizes>,
-    /// The tenants whose data the previous call left on its owners.
-    pub(super) settled: Arc<TenantSizes>,
-    pub(super) named: Arc<Mutex<Named>>,
 }
 
 impl HandOver {
@@ -110,11 +94,7 @@ impl HandOver {
     #[must_use]
     pub fn transfers(&self, tenant: &str) -> Vec<Transfer> {
         let size = self.shard_sizes.as_ref().map_or(0, |size| size(&self.ring, tenant));
-        let transfers = self.plan.transfers(tenant, size, self.settled.get(tenant) == Some(&size));
-        let mut named = self.named.lock();
-        named.tenants.insert(tenant.to_owned(), size);
-        named.receivers.extend(transfers.iter().map(|transfer| transfer.to.id.clone()));
-        transfers
+        self.plan.transfers(tenant, size, false)
     }
 }
 
