@@ -347,16 +347,16 @@ problem_codes! {
         remedy: "Delete unused keys, or raise the limits on all nodes.",
     }
     HandOverFailed = "hand_over_failed" {
-        explanation: "The application's function that [moves data to new owners](replication.md#hand-over-data) \
-            returned the error in the message, or panicked. The node repeats the call, and the problem clears when it \
-            succeeds. A leave waits for at most `hand_over_timeout`.",
-        remedy: "Fix the cause of the error. Start and stop no further instances until the problem has cleared.",
+        explanation: "The application's [hand-over callback](maintenance.md#flushing-and-warming) returned the error \
+            in the message, or panicked. The node repeats the call, and the problem clears when it succeeds. A leave \
+            waits for at most `hand_over_timeout`.",
+        remedy: "Fix the cause of the error.",
     }
     HandOverLate = "hand_over_late" {
-        explanation: "The application's function that [moves data to new owners](replication.md#hand-over-data) ran \
-            longer than `hand_over_timeout`. A joining instance stays JOINING and repeats the call until it succeeds. \
-            A leave, or a join with `join_without_hand_over`, has proceeded, so the new owners may lack data. The \
-            problem then clears after ten minutes.",
+        explanation: "The application's [hand-over callback](maintenance.md#flushing-and-warming) did not succeed \
+            within `hand_over_timeout`. A joining instance stays JOINING and repeats the call until it succeeds. A \
+            leave, or a join with `join_without_hand_over`, has proceeded without it. The problem then clears after \
+            ten minutes.",
         remedy: "Check the application's log, or raise `hand_over_timeout`.",
     }
     HeartbeatsLate = "heartbeats_late" {

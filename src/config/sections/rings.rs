@@ -74,12 +74,12 @@ section! {
         /// Delay before the instance joins the ring. It adds to the startup time.
         #[serde(with = "units::duration")]
         pub join_after: Duration = Duration::ZERO,
-        /// Time limit for the application's data hand-over. A leave then gives up, and a join repeats it with twice the
-        /// limit. Lower values may cut a transfer short. Higher values let a stuck one last.
+        /// Time limit for the hand-over callback, and for moving replicated rows in a leave. A leave then gives up, and
+        /// a join repeats the callback with twice the limit.
         #[serde(with = "units::duration")]
         pub hand_over_timeout: Duration = Duration::from_secs(600),
-        /// Become ACTIVE when the hand-over of a join exceeds hand_over_timeout, although the instance may lack data.
-        /// If false, it stays JOINING until a hand-over succeeds.
+        /// Become ACTIVE when the hand-over of a join exceeds hand_over_timeout, although it has not succeeded.
+        /// If false, the instance stays JOINING until a hand-over succeeds.
         pub join_without_hand_over: bool,
         /// How long this instance must be ACTIVE and own tokens, in its own view, before it is ready. Higher values
         /// give peers time to see it but slow rollouts. Once ready, it stays ready.

@@ -166,8 +166,8 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
                 Histogram,
                 &["name", "op", "status"],
                 Differs(
-                    "exported only if the application registers a callback that transfers its data on shutdown; the \
-                     label `op` is always `transfer`",
+                    "exported only if the application registers a hand-over callback; the label `op` is always \
+                     `transfer`",
                 ),
             ),
         ],

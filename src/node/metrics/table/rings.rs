@@ -62,7 +62,7 @@ pub(super) static METRICS: &[Metric] = &[
     }),
     histogram(
         "shutdown_duration_seconds",
-        "Time that the application took to transfer its data to the new owners before this node's instance left",
+        "Time that the application's hand-over callback took before this node's instance left",
         &["name", "op", "status"],
         |node| labelled(node.hand_overs()),
     ),
