@@ -50,7 +50,8 @@ pub fn next_change(survey: &Survey) -> Option<Change> {
     if survey.reports.values().any(|report| report.wish == Wish::Leave { has_offered: true }) {
         return Some(Change::Skip);
     }
-    let is_in_place = is_complete(survey, record) && survey.reports.values().all(|report| report.has_swept);
+    let has_swept = survey.reports.values().all(|report| report.has_swept) && survey.missed_by_founding().is_empty();
+    let is_in_place = is_complete(survey, record) && has_swept;
     (!record.is_open && is_in_place).then_some(Change::Open)
 }
 
@@ -94,10 +95,7 @@ pub fn wanted_layout(survey: &Survey, record: &Record) -> Layout {
     let is_departing = |id: &String, member: &Member| match survey.reports.get(id) {
         // Until the founding has ended, a leaving member may have the only copy of a row.
         Some(report) => record.is_open && matches!(report.wish, Wish::Leave { .. }),
-        None => {
-            record.barred.contains(&member.disk)
-                || survey.reports.values().any(|report| report.dismissed.contains(&member.disk))
-        }
+        None => record.barred.contains(&member.disk) || survey.is_dismissed(member.disk),
     };
     let departing = wanted.members.iter().filter(|(id, member)| is_departing(id, member));
     let departing: BTreeSet<DiskId> = departing.map(|(_, member)| member.disk).collect();
@@ -112,10 +110,14 @@ fn without(layout: &Layout, departing: &BTreeSet<DiskId>, survey: &Survey) -> La
     emptied.sort_by_key(|domain| !responding.contains(domain));
     emptied.truncate(layout.replication.factor.saturating_sub(staying.len()));
 
+    // A drained member keeps running, unlike one that leaves. It can thus take the rows of those that are gone.
+    let drained = layout.domains(|member| survey.responds(member.disk) && !survey.is_dismissed(member.disk));
+    let is_needed =
+        |domain: &str, disk| emptied.contains(&domain) && (survey.responds(disk) || !drained.contains(domain));
     let mut smaller = layout.clone();
     smaller
         .members
-        .retain(|id, member| !departing.contains(&member.disk) || emptied.contains(&layout.domain(id, member)));
+        .retain(|id, member| !departing.contains(&member.disk) || is_needed(layout.domain(id, member), member.disk));
     smaller
 }
 
@@ -164,7 +166,7 @@ pub fn first_layout(survey: &Survey, shard_sizes: ShardSizes) -> Result<Layout, 
 /// # Errors
 /// Returns the reason why the loss cannot or need not be accepted.
 pub fn accept_loss(survey: &Survey, record: &Record, lost: &BTreeSet<DiskId>) -> Result<Record, String> {
-    if let Some(disk) = lost.iter().find(|disk| !record.installed.names(**disk)) {
+    if let Some(disk) = lost.iter().find(|disk| !record.names(**disk)) {
         return Err(format!("no member has the disk {disk}"));
     }
     if let Some(disk) = lost.iter().find(|disk| survey.responds(**disk)) {
@@ -177,10 +179,10 @@ pub fn accept_loss(survey: &Survey, record: &Record, lost: &BTreeSet<DiskId>) ->
     next.stamp.step.losses = record.stamp.step.losses.saturating_add(1);
     next.barred.extend(lost);
 
-    let remaining = record.installed.members.iter().filter(|(_, member)| !next.barred.contains(&member.disk));
-    let silent: Vec<String> = (remaining.clone().filter(|(_, member)| !survey.responds(member.disk)))
-        .map(|(id, member)| format!("{id} with the disk {}", member.disk))
-        .collect();
+    // The lost members may have installed the pending layout, whose members may since have acknowledged writes.
+    let members = record.layouts().flat_map(|layout| &layout.members);
+    let silent = members.filter(|(_, member)| !next.barred.contains(&member.disk) && !survey.responds(member.disk));
+    let silent: BTreeSet<String> = silent.map(|(id, member)| format!("{id} with the disk {}", member.disk)).collect();
     if !silent.is_empty() {
         return Err(format!("these members are missing too; start them, or name their disks: {}", list(silent, 10)));
     }
@@ -188,7 +190,7 @@ pub fn accept_loss(survey: &Survey, record: &Record, lost: &BTreeSet<DiskId>) ->
     if next.barred.iter().any(|disk| wanted.names(*disk)) {
         return Err("too few instances can replace the lost ones; start them first".to_owned());
     }
-    if remaining.count() == 0 {
+    if record.installed.members.values().all(|member| next.barred.contains(&member.disk)) {
         next.installed = wanted;
         next.begun = next.stamp.step;
         next.is_open = false;

@@ -58,7 +58,10 @@ impl Saved {
 
     /// Promises a ballot for the step after `stamp`, and accepts `next` if it is given. A higher promise prevents both.
     pub fn vote(&mut self, stamp: Option<Stamp>, ballot: Ballot, next: Option<Record>) {
-        if stamp != self.stamp() || ballot < self.promised {
+        // Every later proposer would have to repeat a record that no instance can learn.
+        let is_valid =
+            |next: &Record| supersedes(next.stamp, stamp) && next.layouts().all(|one| one.validate().is_ok());
+        if stamp != self.stamp() || ballot < self.promised || !next.as_ref().is_none_or(is_valid) {
             return;
         }
         self.promised = ballot;

@@ -147,11 +147,17 @@ impl RowsStatus {
             );
         } else if let Some(layout) = failing {
             self.health = RowsHealth::Failing;
-            self.summary = format!(
-                "requests can fail, because members are missing in several domains: {}. Start them with their disks. \
-                 If those are lost for good, run `annulus rows accept-loss {ring} {name} DISK...`",
-                survey.outages(layout)
-            );
+            let outlook = if record.has_quorum(|disk| survey.works(disk)) {
+                "The fleet changes its layout by itself".to_owned()
+            } else {
+                format!(
+                    "Start them with their disks. If those are lost for good, run \
+                     `annulus rows accept-loss {ring} {name} DISK...`"
+                )
+            };
+            let outages = survey.outages(layout);
+            self.summary =
+                format!("requests can fail, because members are missing in several domains: {outages}. {outlook}");
         } else if !record.is_open {
             self.health = RowsHealth::Founding;
             self.summary = survey.obstacle().unwrap_or_else(|| "the rows are being put in place".to_owned());

@@ -45,6 +45,17 @@ impl Survey {
         self.report_of(disk).is_some_and(|report| report.store_failure.is_none())
     }
 
+    /// Returns whether a disk has said that it leaves, or was forgotten.
+    pub(crate) fn is_dismissed(&self, disk: DiskId) -> bool {
+        self.reports.values().any(|report| report.dismissed.contains(&disk))
+    }
+
+    /// Returns the silent instances for which a founding waits. Even one that is no member may have ported rows.
+    pub(crate) fn missed_by_founding(&self) -> BTreeMap<&String, String> {
+        let is_founding = self.record.as_ref().is_some_and(|record| !record.is_open && record.barred.is_empty());
+        self.failures.iter().filter(|_| is_founding).map(|(id, failure)| (id, failure.to_string())).collect()
+    }
+
     /// Returns whether a quorum of the installed layout has saved the record.
     #[must_use]
     pub fn has_quorum(&self) -> bool {
@@ -106,7 +117,12 @@ impl Survey {
         }
         let is_stalled = match record.pending {
             Some(_) => !layout.has_quorum(|disk| !stalled.contains(&disk)),
-            None => !record.is_open && !stalled.is_empty(),
+            None if record.is_open => !layout.has_quorum(|disk| self.works(disk)),
+            None => {
+                causes.extend(self.missed_by_founding());
+                causes.extend(self.reports.iter().filter_map(|(id, report)| Some((id, report.obstacle.clone()?))));
+                !causes.is_empty()
+            }
         };
         is_stalled.then(|| list_causes(causes))
     }

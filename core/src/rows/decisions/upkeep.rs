@@ -55,6 +55,8 @@ pub struct Upkeep {
     pub has_rows: bool,
     /// The comparison with the other replicas, after writes that it may have missed.
     pub repair: Chore,
+    /// The demands for a repair before the present step.
+    earlier_demands: u64,
     /// The removal of rows that it need not keep.
     pub sweep: Chore,
     /// Whether the node is leaving for good.
@@ -74,6 +76,7 @@ impl Upkeep {
             progress: Progress::default(),
             has_rows: false,
             repair: Chore::DUE,
+            earlier_demands: Chore::DUE.demands,
             sweep: Chore::DUE,
             is_leaving: false,
             is_known: false,
@@ -90,11 +93,16 @@ impl Upkeep {
         if before.is_none_or(|before| before.installed != after.installed || before.begun != after.begun) {
             // A pull covers only the keys that change. For a new member, those are all.
             self.has_rows = self.pulled == Some(after.begun) && (self.has_rows || !was_member);
+            // Before a founding has ended, a row may be on one disk only, which a pull need not ask.
+            self.has_rows &= after.is_open;
+            // A repair at the pending step has not covered the keys that this member gains.
+            let has_missed_writes = self.repair.demands > self.earlier_demands;
             // The replacements of lost disks may have rows from backups.
-            if !self.has_rows || before.is_some_and(Record::awaits_replacements) {
+            if !self.has_rows || has_missed_writes || before.is_some_and(Record::awaits_replacements) {
                 self.repair.demand();
             }
         }
+        self.earlier_demands = self.repair.demands;
         self.has_rows &= is_member;
         self.is_known &= self.has_rows;
     }

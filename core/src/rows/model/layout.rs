@@ -130,7 +130,11 @@ impl Layout {
         if factor < MIN_REPLICAS {
             return Err(format!("replication_factor is {factor}, but must be at least {MIN_REPLICAS}"));
         }
+        let mut disks = BTreeSet::new();
         for (id, member) in &self.members {
+            if !disks.insert(member.disk) {
+                return Err(format!("{id} has the disk of another member"));
+            }
             if member.tokens.is_empty() {
                 return Err(format!("{id} has no tokens"));
             }

@@ -48,7 +48,9 @@ impl RowKey {
 
     /// Returns the lowest key that has this ring key.
     pub(crate) fn first_of(ring_key: u32) -> Self {
-        Self(ring_key.to_be_bytes().to_vec())
+        let bytes = ring_key.to_be_bytes();
+        let length = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        Self(bytes[..length].to_vec())
     }
 
     /// Returns the lowest key above all rows of a group.
@@ -63,8 +65,9 @@ impl RowKey {
         Self([&self.0[..], &[0]].concat())
     }
 
+    /// Returns the first four bytes. Zeros fill up a shorter key, so that ring keys have the order of their keys.
     pub(crate) fn ring_key(&self) -> u32 {
-        self.0.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes))
+        u32::from_be_bytes(std::array::from_fn(|index| self.0.get(index).copied().unwrap_or(0)))
     }
 }
 
