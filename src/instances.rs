@@ -71,12 +71,18 @@
 //! [`Node::leave`](crate::Node::leave), they stop after the last hand-over of every ring. Handlers that have begun then
 //! get 2 s to finish.
 //!
+//! # Deadlines and metrics
+//!
+//! [`InstanceActors::ask`] waits for 10 s, and [`InstanceActors::ask_within`] for a time of your choice. The deadline
+//! travels with the message. The receiver drops an ask that is still queued then, but a handler that has begun runs to
+//! its end. The metrics `annulus_instance_*` report the asks' number, failures and duration, by ring and actor.
+//!
 //! # Unreachable instances
 //!
 //! An ask is never repeated, and fails with `Unavailable` at once if its instance is not in the ring, refuses the
 //! connection, or is known not to respond. To learn that takes 5 s on a new connection, and 5 to 10 s on an open one.
-//! Asks that were made before then wait until the connection fails or their timeout of 10 s
-//! ends. The node keeps trying to connect, and asks succeed again as soon as the instance responds.
+//! Asks that were made before then wait until the connection fails or their deadline passes. The node keeps trying to
+//! connect, and asks succeed again as soon as the instance responds.
 //!
 //! # Panics in the actor
 //!

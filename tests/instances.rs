@@ -2,6 +2,7 @@
 
 mod asks;
 mod certificates;
+mod deadlines;
 mod identity;
 mod keys;
 mod lifetime;

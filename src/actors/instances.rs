@@ -14,6 +14,7 @@ mod reachability;
 pub(crate) mod registration;
 pub(crate) mod rows_request;
 mod start;
+pub(crate) mod traffic;
 
 use std::fmt;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use self::links::{Lane, Links};
 pub(crate) use self::own::OwnActors;
 use self::rows_request::CurrentDisk;
 pub(crate) use self::start::Setup;
+use self::traffic::ActorTraffic;
 use super::messages::ask::{LONGEST_TIMEOUT, Local, check_name, decode_reply};
 use super::messages::error::{Addressee, MessageError};
 use super::messages::handler::{ShardMessage, encode_within};
@@ -40,8 +42,9 @@ use super::messages::scope::Sender;
 use super::messages::trace::Receiver;
 use super::messages::{Fault, Settings};
 use super::ring::watcher::shared::RingShared;
+use crate::histogram::Histogram;
 
-/// How long an ask waits for its reply.
+/// How long an ask waits for its reply by default.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A handle for asking the actor of one name on any instance of a ring. See [the module](crate::instances).
@@ -60,18 +63,31 @@ struct Exchange {
     /// Stays closed on a gateway, which has no handlers either.
     mailbox: Arc<Mailbox>,
     links: Arc<Links>,
+    traffic: Arc<ActorTraffic>,
     /// Set only for the actor of replicated rows.
     disk: RwLock<Option<CurrentDisk>>,
     _closes_links: DropGuard,
 }
 
-/// The way and the deadline of one message.
+/// The route and the deadline of one message.
 struct Ask {
     to: Target,
     lane: Lane,
     deadline: Instant,
     /// The memory that the message holds if it is not encoded, as far as that is known.
     local_bytes: usize,
+}
+
+/// Records the duration of an ask when it ends or is dropped.
+struct Timed<'a> {
+    durations: &'a Histogram,
+    began: Instant,
+}
+
+impl Drop for Timed<'_> {
+    fn drop(&mut self) {
+        self.durations.observe(self.began.elapsed());
+    }
 }
 
 fn deadline_after(timeout: Duration) -> Instant {
@@ -82,9 +98,9 @@ impl InstanceActors {
     /// Sends a message to the actor on an instance, and returns the handler's result.
     ///
     /// The message reaches the instance that has this id in the ring, or no actor at all, and is handled at most once.
-    /// Nothing is sent until the future is polled. If you drop the future after that, the message may still be handled.
-    /// The future borrows nothing, so it fits [`batch`](crate::RingHandle::batch) and
-    /// [`quorum`](crate::ReplicationSet::quorum).
+    /// Nothing is sent until the future is polled, and the deadline is 10 s after that. If you drop the future
+    /// meanwhile, the message may still be handled. The future borrows nothing, so it fits
+    /// [`batch`](crate::RingHandle::batch) and [`quorum`](crate::ReplicationSet::quorum).
     ///
     /// # Errors
     /// Returns [`MessageError`], which shows whether the message may have been handled. An ask to an instance that is
@@ -94,10 +110,23 @@ impl InstanceActors {
         instance: &RingInstance,
         message: M,
     ) -> impl Future<Output = Result<M::Result, MessageError>> + Send + use<M> {
+        self.ask_within(instance, message, TIMEOUT)
+    }
+
+    /// Like [`InstanceActors::ask`], with a deadline of its own of at most 24 h.
+    ///
+    /// # Errors
+    /// As [`InstanceActors::ask`].
+    pub fn ask_within<M: ShardMessage>(
+        &self,
+        instance: &RingInstance,
+        message: M,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<M::Result, MessageError>> + Send + use<M> {
         let exchange = self.0.clone();
         let to = Target::Instance(instance.id.clone());
         async move {
-            let ask = Ask { to, lane: Lane::Application, deadline: deadline_after(TIMEOUT), local_bytes: 0 };
+            let ask = Ask { to, lane: Lane::Application, deadline: deadline_after(timeout), local_bytes: 0 };
             exchange.ask(ask, message).await
         }
     }
@@ -105,7 +134,9 @@ impl InstanceActors {
 
 impl Exchange {
     async fn ask<M: ShardMessage>(self: Arc<Self>, ask: Ask, message: M) -> Result<M::Result, MessageError> {
-        let result = self.deliver(&ask, message).await;
+        let calls = &self.traffic.calls;
+        let _timed = Timed { durations: &calls.ask_durations, began: Instant::now() };
+        let result = self.deliver(&ask, message).await.inspect_err(|fault| calls.count_error(fault.kind));
         result.map_err(|fault| MessageError::new(M::NAME, Addressee::Instance(ask.to.id().clone()), fault))
     }
 

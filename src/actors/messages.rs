@@ -11,6 +11,7 @@
 pub(crate) mod access;
 pub(crate) mod actor;
 pub(crate) mod ask;
+pub(crate) mod calls;
 pub(crate) mod connection;
 pub(crate) mod error;
 pub(crate) mod handler;

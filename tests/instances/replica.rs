@@ -108,18 +108,22 @@ pub(super) trait AskId {
 
 impl AskId for InstanceActors {
     fn ask_id<M: ShardMessage>(&self, id: &str, message: M) -> BoxFuture<'static, Result<M::Result, MessageError>> {
-        let instance = RingInstance {
-            id: id.into(),
-            addr: "".into(),
-            zone: "".into(),
-            state: InstanceState::Active,
-            registered_timestamp: 0,
-            read_only: false,
-            read_only_updated_timestamp: 0,
-            versions: BTreeMap::new(),
-            tokens: [].into(),
-        };
-        Box::pin(self.ask(&instance, message))
+        Box::pin(self.ask(&instance(id), message))
+    }
+}
+
+/// Returns an instance with this id, which the ring need not have.
+pub(super) fn instance(id: &str) -> RingInstance {
+    RingInstance {
+        id: id.into(),
+        addr: "".into(),
+        zone: "".into(),
+        state: InstanceState::Active,
+        registered_timestamp: 0,
+        read_only: false,
+        read_only_updated_timestamp: 0,
+        versions: BTreeMap::new(),
+        tokens: [].into(),
     }
 }
 

@@ -44,6 +44,7 @@ impl Supervisor {
     /// Admits asks, which wait until [`Supervisor::run`] is polled.
     pub(super) fn open(handle: InstanceActors, stopping: CancellationToken) -> Self {
         handle.0.mailbox.open();
+        handle.0.traffic.mailbox.get_or_init(|| handle.0.mailbox.clone());
         Self { handle, stopping }
     }
 

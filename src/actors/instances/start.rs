@@ -157,6 +157,7 @@ impl Setup {
         let links = Links::start(&self.name, route, access, tasks, closed.clone());
         InstanceActors(Arc::new(Exchange {
             mailbox: Arc::new(Mailbox::with_limits(actor_number(&self.name), limits)),
+            traffic: self.ring.asks.of(&self.name),
             name: self.name,
             ring: self.ring,
             settings: self.settings,

@@ -25,15 +25,14 @@ use tokio_util::sync::CancellationToken;
 use self::deferred::Deferred;
 use self::fetch::Downloads;
 use self::links::Links;
-use self::traffic::{ASK_BUCKETS, ErrorCounts};
 use super::registry::Registry;
 use super::table::Table;
 use crate::actors::messages::access::Access;
+use crate::actors::messages::calls::Calls;
 use crate::actors::messages::mailbox::Mailbox;
 use crate::actors::messages::sockets::Listener;
 use crate::actors::messages::trace::Receiver;
 use crate::actors::messages::{Fault, Settings, Tasks};
-use crate::histogram::Histogram;
 
 const IN_TRANSIT: Fault = Fault::fixed(Kind::Unavailable, "no instance served the shard before the deadline");
 
@@ -45,8 +44,7 @@ pub(crate) struct Exchange {
     mailboxes: Box<[Arc<Mailbox>]>,
     links: Links,
     deferred: Deferred,
-    errors: ErrorCounts,
-    ask_durations: Histogram,
+    calls: Calls,
     downloads: Downloads,
     tasks: Tasks,
     /// Cancelled when the message port and its connections are closed.
@@ -72,8 +70,7 @@ impl Exchange {
                 mailboxes,
                 links: Links::default(),
                 deferred: Deferred::default(),
-                errors: ErrorCounts::default(),
-                ask_durations: Histogram::new(ASK_BUCKETS),
+                calls: Calls::default(),
                 downloads: Downloads::default(),
                 tasks,
                 closed: CancellationToken::new(),

@@ -1,6 +1,8 @@
 //! The metric tables, one for each part of a node. Metrics that also exist in dskit keep dskit's names, so that
 //! existing dashboards and alerts work.
 
+#[cfg(feature = "messages")]
+mod instances;
 mod members;
 #[cfg(feature = "messages")]
 mod messages;
@@ -46,6 +48,8 @@ pub(super) fn all() -> impl Iterator<Item = &'static Metric> {
         shards::METRICS,
         #[cfg(feature = "messages")]
         messages::METRICS,
+        #[cfg(feature = "messages")]
+        instances::METRICS,
         migration::METRICS,
         node::METRICS,
     ];

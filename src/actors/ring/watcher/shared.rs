@@ -67,6 +67,9 @@ pub(crate) struct RingShared {
     pub(super) heartbeat_period: Duration,
     /// Counts of requests that the application routes by this ring.
     pub(crate) routed: RouteCounts,
+    /// Counts of the asks to and from this ring's instances.
+    #[cfg(feature = "messages")]
+    pub(crate) asks: crate::actors::instances::traffic::RingTraffic,
     /// The local clock's offset from the other nodes' clocks, estimated from the ring's heartbeats. Used to correct
     /// timestamps that peers will evaluate.
     pub(crate) clock: ClockOffset,
@@ -141,6 +144,8 @@ impl RingShared {
             own,
             heartbeat_period,
             routed: RouteCounts::default(),
+            #[cfg(feature = "messages")]
+            asks: Default::default(),
             clock,
             heartbeat,
             members,

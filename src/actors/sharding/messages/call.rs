@@ -246,7 +246,7 @@ impl<'a> Call<'a> {
 impl Drop for Call<'_> {
     fn drop(&mut self) {
         if self.is_timed {
-            self.exchange.ask_durations.observe(self.began.elapsed());
+            self.exchange.calls.ask_durations.observe(self.began.elapsed());
         }
     }
 }
