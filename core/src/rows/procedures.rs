@@ -16,6 +16,7 @@ mod read;
 mod replica;
 mod serve;
 mod sweep;
+mod unreadable;
 mod walk;
 mod work;
 mod write;

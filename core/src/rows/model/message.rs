@@ -189,8 +189,8 @@ pub struct Comparison {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
     pub tenants: Vec<TenantRows>,
-    /// The description of a row that is missing here, because it cannot be read.
-    pub unreadable: Option<String>,
+    /// The rows that are missing here, because they cannot be read.
+    pub unreadable: Vec<Position>,
     /// Where the next page begins, or `None` at the end.
     pub next: Option<Position>,
 }

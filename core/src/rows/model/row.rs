@@ -142,7 +142,7 @@ pub trait RowStore: Send + Sync + 'static {
         limit: usize,
     ) -> impl Future<Output = Result<Vec<ScannedRow<Self::Row>>, Self::Error>> + Send;
 
-    /// Removes the rows with these keys. No call of `merge` runs at the same time.
+    /// Removes the rows with these keys.
     fn remove(&self, tenant: &str, keys: Vec<RowKey>) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Returns up to `limit` of the tenants that have rows, in the order of their bytes, beginning with the first above

@@ -12,9 +12,10 @@ use futures_util::future::join_all;
 use super::Rows;
 use super::exchange::id_of;
 use super::replica::Replica;
+use super::unreadable::Unreadable;
 use crate::rows::decisions::survey::list_causes;
 use crate::rows::model::layout::DiskId;
-use crate::rows::model::message::{Body, Comparison, Failure, Page, Reply};
+use crate::rows::model::message::{Body, Comparison, Failure, Page, Reply, TenantRows};
 use crate::rows::model::selection::{Position, Selection};
 use crate::rows::model::view::View;
 
@@ -40,21 +41,18 @@ impl Rows {
         let record = &view.record;
         let mut compared = BTreeSet::from([own]);
         let mut causes = BTreeMap::new();
+        let mut unreadable = Unreadable::default();
         for source in self.sources(replica, view) {
             // A quorum has every acknowledged row. A repair also spreads the writes that failed halfway.
-            if purpose == Purpose::Pull && record.has_quorum(|disk| compared.contains(&disk)) {
+            if purpose == Purpose::Pull
+                && record.has_quorum(|disk| compared.contains(&disk))
+                && unreadable.obstacle(view, &compared).is_none()
+            {
                 break;
             }
-            match self.compare_with(replica, view, purpose, source).await {
-                Ok(unreadable) => {
-                    compared.insert(source);
-                    // An unreadable row may be the acknowledged one, so a pull needs a quorum without its disk.
-                    for (disk, row) in unreadable.into_iter().filter(|_| purpose == Purpose::Pull) {
-                        compared.remove(&disk);
-                        causes.insert(id_of(view, disk), format!("it cannot read {row}"));
-                    }
-                }
-                Err(failure) => drop(causes.insert(id_of(view, source), failure.to_string())),
+            match self.compare_with(replica, view, purpose, source, &mut unreadable).await {
+                Ok(()) => _ = compared.insert(source),
+                Err(failure) => _ = causes.insert(id_of(view, source), failure.to_string()),
             }
         }
         let is_enough = match record.is_open || purpose == Purpose::Pull {
@@ -62,7 +60,7 @@ impl Rows {
             false => record.installed.members.values().all(|member| compared.contains(&member.disk)),
         };
         if is_enough {
-            return Ok(());
+            return unreadable.obstacle(view, &compared).filter(|_| purpose == Purpose::Pull).map_or(Ok(()), Err);
         }
         let survey = self.survey();
         for (id, member) in record.installed.members.iter().filter(|(_, member)| !compared.contains(&member.disk)) {
@@ -83,20 +81,19 @@ impl Rows {
         sources.into_iter().map(|member| member.disk).collect()
     }
 
-    /// Copies from one source. Returns an unreadable row of each of the two disks that has any.
     async fn compare_with(
         &self,
         replica: &Replica,
         view: &View,
         purpose: Purpose,
         source: DiskId,
-    ) -> Result<BTreeMap<DiskId, String>, Failure> {
+        unreadable: &mut Unreadable,
+    ) -> Result<(), Failure> {
         let receiver = replica.disk_id();
         let selection = match purpose {
             Purpose::Pull => Selection::Changing { receiver, source },
             Purpose::Repair => Selection::Shared { receiver, source },
         };
-        let mut unreadable = BTreeMap::new();
         let mut refusal = None;
         let mut next = Some(Position::default());
         while let Some(from) = next {
@@ -114,10 +111,14 @@ impl Rows {
                 salt,
             };
             let reply = self.ask(view, source, &Body::Compare(Box::new(comparison)), began + PAGE_TIMEOUT).await?;
-            let page = match reply {
+            let mut page = match reply {
                 Reply::Differences(page) if page.next.as_ref().is_none_or(|next| *next > from) => page,
                 _ => return Err(Failure::unexpected_reply()),
             };
+            // This source's version may be older than the one that cannot be read here.
+            for TenantRows { tenant, rows } in &mut page.tenants {
+                rows.retain(|row| !own.unreadable.iter().any(|at| at.key == row.key && at.tenant == *tenant));
+            }
             for merged in join_all(page.tenants.iter().map(|part| replica.merge(&part.tenant, &part.rows))).await {
                 match merged {
                     // The other rows are still copied.
@@ -128,12 +129,12 @@ impl Rows {
             replica.state.lock().rows_copied += page.rows();
             let pulled = if purpose == Purpose::Pull { page.rows() } else { 0 };
             replica.update_at(view, |state| state.upkeep.progress.copied += pulled)?;
-            unreadable.extend(own.unreadable.map(|row| (receiver, row)));
-            unreadable.extend(page.unreadable.map(|row| (source, row)));
+            unreadable.note(receiver, own.unreadable)?;
+            unreadable.note(source, page.unreadable)?;
             next = page.next;
             self.rest_since(began).await;
         }
-        refusal.map_or(Ok(unreadable), Err)
+        refusal.map_or(Ok(()), Err)
     }
 
     /// Asks the sources how many rows this replica gains, and records that for the status.

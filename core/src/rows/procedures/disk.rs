@@ -36,7 +36,7 @@ struct Faults {
     failure: Option<RecentFailure>,
     /// The descriptions of rows that were found unreadable, and have not been written since.
     unreadable: BTreeMap<Position, String>,
-    /// Whether one of them is new since the last repair began.
+    /// Whether one of them is new since the last attempt to restore them.
     needs_repair: bool,
 }
 
@@ -116,6 +116,10 @@ impl Disk {
     /// Describes a row that cannot be read.
     pub(super) fn unreadable(&self) -> Option<String> {
         self.faults.lock().unreadable.values().next().cloned()
+    }
+
+    pub(super) fn unreadable_keys(&self) -> Vec<Position> {
+        self.faults.lock().unreadable.keys().cloned().collect()
     }
 
     /// Forgets the unreadable rows, because an operator may have removed them. The next pass finds the others again.

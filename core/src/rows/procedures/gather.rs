@@ -23,6 +23,9 @@ use crate::rows::model::view::{Need, Shards, TenantShard, View};
 /// The pauses before a member is asked again.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 
+/// The time after which a request suspects that its record is old.
+const SLOW: Duration = Duration::from_millis(500);
+
 /// What one attempt sends, and which replies it needs.
 #[derive(Default)]
 pub(super) struct Plan {
@@ -69,7 +72,7 @@ impl Rows {
                 calls,
                 error: None,
             };
-            let mut superseded = pin!(self.until_superseded(&view));
+            let mut superseded = pin!(self.await_later_record(&view));
             let is_met = |counts: &dyn Fn(DiskId) -> bool| needs.iter().all(|need| need.is_met(counts));
             loop {
                 let call = match select(gathered.calls.next(), superseded.as_mut()).await {
@@ -102,6 +105,14 @@ impl Rows {
     /// Waits until this node knows a later record than `view`.
     pub(super) async fn until_superseded(&self, view: &View) {
         self.until(|caller| caller.view.as_ref().filter(|latest| latest.stamp() != view.stamp()).map(drop)).await;
+    }
+
+    /// Like [`Rows::until_superseded`], but asks the fleet if that takes long. The replicas may have vanished.
+    async fn await_later_record(&self, view: &View) {
+        if self.within(SLOW, self.until_superseded(view)).await.is_none() {
+            self.wake();
+            self.until_superseded(view).await;
+        }
     }
 
     /// `retry` is given if the call repeats a failed one.

@@ -31,7 +31,9 @@ impl Rows {
         let replica = self.replica.as_ref()?;
         let is_drained = self.host.standing() == Standing::Drained;
         // Until then, the instance may have lost a disk whose rows have not moved yet.
-        if is_drained && latest.record.disks_of(&replica.id).next().is_none() {
+        let is_omitted =
+            survey.record.as_ref() == Some(&latest.record) && latest.record.disks_of(&replica.id).next().is_none();
+        if is_drained && is_omitted && survey.has_quorum() {
             return None;
         }
         let state = replica.state.lock();
@@ -108,8 +110,12 @@ impl Rows {
             if !record.is_open {
                 return Err("the founding has not finished".to_owned());
             }
-            if wanted_layout(&current, record).names(replica.disk_id()) {
+            if current.has_quorum() && wanted_layout(&current, record).names(replica.disk_id()) {
                 return Err("no other instance can take its place".to_owned());
+            }
+            let dismissed = &replica.saved().dismissed;
+            if !record.has_quorum(|disk| current.responds(disk) || !dismissed.contains(&disk)) {
+                return Err("too many other members have stopped".to_owned());
             }
             survey = wait.next(current.obstacle()).await;
         }

@@ -15,6 +15,7 @@ use crate::rows::model::error::{RowsError, RowsErrorKind as Kind};
 use crate::rows::model::layout::DiskId;
 use crate::rows::model::message::{Body, Failure, Reply};
 use crate::rows::model::row::{Row, RowKey, ScannedRow, UnreadableRow};
+use crate::rows::model::selection::Position;
 use crate::rows::model::view::View;
 use crate::sharding::frame::from_payload;
 
@@ -31,9 +32,15 @@ struct Span {
     limit: usize,
 }
 
+impl Span {
+    fn of_key(tenant: &str, key: RowKey) -> Self {
+        Self { tenant: tenant.to_owned(), until: Some(key.successor()), from: key, limit: 1 }
+    }
+}
+
 /// The versions of each key in one page of a read.
 struct Versions {
-    rows: BTreeMap<RowKey, Result<Vec<Vec<u8>>, String>>,
+    rows: BTreeMap<RowKey, Result<Vec<Entry>, String>>,
     next: Option<RowKey>,
 }
 
@@ -48,8 +55,7 @@ impl Rows {
         key: RowKey,
         timeout: Duration,
     ) -> Result<Option<R>, RowsError> {
-        let span = Span { tenant: tenant.to_owned(), until: Some(key.successor()), from: key, limit: 1 };
-        let page = self.read_page(&span, timeout).boxed().await?;
+        let page = self.read_page(&Span::of_key(tenant, key), timeout).boxed().await?;
         self.merge_page(tenant, page).pop().transpose()
     }
 
@@ -85,12 +91,22 @@ impl Rows {
         pages.flat_map(stream::iter).boxed()
     }
 
+    /// Returns the versions of a row on a majority, or none if no majority can read it.
+    pub(super) async fn versions_of(
+        self: &Arc<Self>,
+        at: &Position,
+        timeout: Duration,
+    ) -> Result<Vec<Entry>, RowsError> {
+        let page = self.read_page(&Span::of_key(&at.tenant, at.key.clone()), timeout).await?;
+        Ok(page.rows.into_values().flatten().flatten().collect())
+    }
+
     fn merge_page<R: Row>(&self, tenant: &str, page: Versions) -> Vec<Result<R, RowsError>> {
         let now = self.host.now().unix;
-        let merge = |versions: Vec<Vec<u8>>| {
+        let merge = |versions: Vec<Entry>| {
             let mut merged: Option<R> = None;
             for version in versions {
-                let version = from_payload(&version).map_err(|error| format!("it cannot be decoded: {error}"))?;
+                let version = from_payload(&version.bytes).map_err(|error| format!("it cannot be decoded: {error}"))?;
                 match &mut merged {
                     Some(merged) => merged.merge(version),
                     None => merged = Some(version),
@@ -113,7 +129,7 @@ impl Rows {
             return Err(error);
         }
         let doubtful = self.doubtful_keys(&gathered, &span.tenant);
-        let mut rows: BTreeMap<RowKey, Vec<Vec<u8>>> = BTreeMap::new();
+        let mut rows: BTreeMap<RowKey, Vec<Entry>> = BTreeMap::new();
         let mut next = None;
         for reply in gathered.replies.into_values() {
             let (found, end) = match reply {
@@ -121,10 +137,10 @@ impl Rows {
                 _ => return Err(self.error(Kind::Unavailable, "a replica's reply does not fit the request")),
             };
             next = next.into_iter().chain(end).min();
-            for Entry { key, bytes, .. } in found.into_iter().flatten() {
-                let versions = rows.entry(key).or_default();
-                if !versions.contains(&bytes) {
-                    versions.push(bytes);
+            for version in found.into_iter().flatten() {
+                let versions = rows.entry(version.key.clone()).or_default();
+                if versions.iter().all(|known| known.bytes != version.bytes) {
+                    versions.push(version);
                 }
             }
         }

@@ -27,10 +27,6 @@ impl Rows {
             Ok(()) => self.respond(replica, theirs, request.body).await,
             Err(failure) => Err(failure),
         };
-        if replica.disk.take_need_for_repair() {
-            replica.state.lock().upkeep.repair.demand();
-            replica.work_due.notify_one();
-        }
         // The step is read after the work. A pull whose step this response lacks therefore finds the stored rows.
         let view = replica.view();
         let record = view.as_ref().filter(|view| supersedes(view.stamp(), theirs));

@@ -41,13 +41,11 @@ impl Filling {
     }
 
     fn push(&mut self, tenant: &str, row: ScannedRow<Entry>) {
+        self.rows += 1;
         let row = match row {
             Ok(row) => row,
-            Err(row) => {
-                return self.page.unreadable = Some(Failure::bad_row(tenant, &row.key, &row.reason).to_string());
-            }
+            Err(row) => return self.page.unreadable.push(Position { tenant: tenant.to_owned(), key: row.key }),
         };
-        self.rows += 1;
         self.bytes += row.key.as_bytes().len() + row.bytes.len();
         match self.page.tenants.last_mut() {
             Some(last) if last.tenant == tenant => last.rows.push(row),

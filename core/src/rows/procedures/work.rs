@@ -25,7 +25,7 @@ const BACKGROUND_FACTOR: u32 = 20;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 impl Rows {
-    pub(super) async fn work(&self, replica: &Arc<Replica>) {
+    pub(super) async fn work(self: &Arc<Self>, replica: &Arc<Replica>) {
         let mut retry = RETRY;
         let mut background_at = self.now() + BACKGROUND_INTERVAL + self.jitter(BACKGROUND_INTERVAL / 5);
         loop {
@@ -51,7 +51,7 @@ impl Rows {
     }
 
     /// Does all work that is due and possible. Returns `false` if some failed, or a repair is due again.
-    async fn work_at(&self, replica: &Arc<Replica>, view: &Arc<View>, is_background: bool) -> bool {
+    async fn work_at(self: &Arc<Self>, replica: &Arc<Replica>, view: &Arc<View>, is_background: bool) -> bool {
         let own = replica.disk_id();
         let record = &view.record;
         if is_background {
@@ -60,9 +60,14 @@ impl Rows {
         }
         // The survey that this step has started tells which members to ask, and wakes this task again.
         let survey = self.survey();
-        if survey.record.as_ref().is_none_or(|surveyed| surveyed.stamp != record.stamp) || !survey.has_quorum() {
+        if survey.record.as_ref().is_none_or(|surveyed| surveyed.stamp != record.stamp) {
             return true;
         }
+        if !survey.has_quorum() {
+            let _ = replica.update_at(view, |state| state.obstacle = survey.obstacle());
+            return true;
+        }
+        replica.state.lock().obstacle = None;
         let upkeep = || replica.state.lock().upkeep.clone();
         let mut outcome = Ok(());
 
@@ -80,8 +85,8 @@ impl Rows {
             let swept = self.sweep(replica, view).await;
             outcome = outcome.and(swept.map(|()| replica.state.lock().upkeep.sweep.finish(sweep)));
         }
-        if replica.disk.take_need_for_repair() {
-            replica.state.lock().upkeep.repair.demand();
+        if (replica.disk.take_need_for_repair() || repairs) && record.is_open {
+            self.restore_unreadable(replica).await;
         }
 
         let is_done = outcome.is_ok() && !(repairs && upkeep().repair.is_due());

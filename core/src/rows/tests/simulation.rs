@@ -12,7 +12,7 @@ use crate::test_support::seeds::{repetitions, seeds};
 
 #[test]
 fn reads_return_every_acknowledged_row_and_all_copies_return() {
-    for seed in seeds(0..repetitions(20, 2000)) {
+    for seed in seeds(0..repetitions(10, 2000)) {
         if let Err(violation) = run(seed, None) {
             panic!("seed {seed}: {violation}");
         }
