@@ -26,6 +26,7 @@
 //! * `instances`: the application's actors on each instance.
 //! * [`heartbeat`]: this node's instances, and their hand-overs.
 //! * [`sharding`]: shard tables.
+//! * `rows`: replicated rows.
 //! * [`system`]: startup, wiring and shutdown, and the checks that span several actors.
 
 pub(crate) mod config_watcher;
@@ -45,6 +46,8 @@ pub(crate) mod migration;
 pub(crate) mod protocol;
 pub(crate) mod pump;
 pub(crate) mod ring;
+#[cfg(feature = "messages")]
+pub(crate) mod rows;
 pub(crate) mod sharding;
 pub(crate) mod slice;
 pub(crate) mod supervision;

@@ -1,5 +1,8 @@
 //! The items that the `annulus` command, the tests and the benchmarks need. They can change in any release.
 
+#[cfg(feature = "messages")]
+pub use annulus_core::rows::Rule;
+
 pub use crate::actors::diagnostics::explanation::{Explanation, Explanations, UnknownCode};
 #[cfg(feature = "durable")]
 pub use crate::actors::disk::opening::read_disk;

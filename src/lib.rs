@@ -104,8 +104,8 @@
 //!   Concurrent calls on different nodes can all succeed, and their changes are merged.
 //! - **Gossip acknowledges a write before other nodes have it.** The write is lost if its node dies before passing it
 //!   on, unless you wait for [`Node::confirm`]. Values survive a stop of all nodes in `node.data_dir`.
-//! - **Annulus does not store or replicate your data.** It tells you which instances own a key and when that changes.
-//!   Your service moves the data.
+//! - **Annulus does not store your data.** Lookups show which instances own a key. With the `rows` module, your service
+//!   supplies the storage, and Annulus replicates and moves the rows.
 //! - **Failure detection takes time.** With default settings, lookups return a crashed instance for about six seconds
 //!   with gossip (longer in large clusters), and for a minute with Consul or etcd.
 //! - **Every holder of the gossip key is fully trusted.** Beyond loopback, a node needs
@@ -124,7 +124,7 @@
 //! | `http` | yes | the `http` module: status pages, JSON API, metrics and a built-in server |
 //! | `https` | no | TLS for that server, and for its requests to other nodes |
 //! | `axum`, `actix-web` | no | mounting the pages and API in your own server |
-//! | `messages` | no | `ask` and `tell` by key between nodes, state that moves with its shard, and the `instances` module |
+//! | `messages` | no | `ask` and `tell` by key between nodes, state that moves with its shard, and the modules `instances` and `rows` |
 //! | `routing` | no | the `routing` module: middleware that forwards each request to an owner of its key |
 //! | `routing-tls` | no | TLS for forwarded requests |
 //! | `testing` | no | the `testing` module: clusters in virtual time for your own tests |
@@ -189,6 +189,8 @@ pub mod node;
 mod readers;
 #[cfg(feature = "routing")]
 pub mod routing;
+#[cfg(feature = "messages")]
+pub mod rows;
 pub mod sharding;
 pub mod stores;
 mod task;

@@ -355,6 +355,9 @@ impl Node {
     /// instance must have been ACTIVE for `min_ready_duration` (15 s by default). A node is never ready after a call to
     /// [`Node::leave`] or [`Node::stop`], or after it has failed.
     ///
+    /// With replicated rows, an instance is ready only when it has its rows, and a gateway when it knows their layout.
+    /// Before the founding, both are ready once every instance has reported that it has no layout.
+    ///
     /// If gossip is the primary store, a node that returns at a new address also waits until its peers accept it, for
     /// at most a heartbeat timeout.
     ///
@@ -410,6 +413,14 @@ impl Node {
         &self.system.sharding
     }
 
+    /// Returns the procedures of each set of replicated rows that runs on this node.
+    #[cfg(feature = "messages")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rows(&self) -> Vec<Arc<annulus_core::rows::procedures::Rows>> {
+        self.system.rings.iter().flat_map(|ring| ring.rows.sets()).map(|set| set.rows.clone()).collect()
+    }
+
     /// Returns the state and restart counts of each supervised actor.
     #[must_use]
     pub fn actors(&self) -> Vec<ActorStatus> {
@@ -423,11 +434,16 @@ impl Node {
         self.system.env.instant().saturating_duration_since(self.system.started)
     }
 
-    /// Injects a fault into an actor, for recovery drills and chaos tests.
+    /// Injects a fault into an actor, for recovery drills and chaos tests. The actor of replicated rows has the name
+    /// `rows/RING/NAME`.
     ///
     /// # Errors
     /// Returns [`UnknownActor`], which lists the valid names, if no actor has this name.
     pub fn drill(&self, actor: &str, fault: Fault) -> Result<(), UnknownActor> {
+        #[cfg(feature = "messages")]
+        if self.system.rings.iter().any(|ring| ring.rows.drill(actor, fault)) {
+            return Ok(());
+        }
         let drills = self.system.drills.lock();
         match drills.iter().find(|(name, _)| name == actor) {
             Some((_, fail)) => {

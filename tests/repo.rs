@@ -70,7 +70,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ),
             ("env", &["kv", "clock"]),
             ("histogram", &[]),
-            ("internal", &["actors", "config", "env", "http", "node", "readers", "stores", "transport"]),
+            ("internal", &["actors", "config", "env", "http", "node", "readers", "stores", "transport", CORE]),
             ("manual", &[]),
             ("task", &[]),
             ("text_file", &[]),
@@ -85,6 +85,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("readers", &["actors", "stores", "env", "config", "tls", "connector", CORE]),
             ("sharding", &["node", "actors", "stores", "env", "config", CORE]),
             ("instances", &["node", "actors"]),
+            ("rows", &["instances", "node", "actors", CORE]),
             ("routing", &["node", "env", "sharding", "actors", "connector", "tls", CORE]),
             ("testing", &["node", "transport", "stores", "env", "config", CORE]),
             ("http", &["node", "sharding", "actors", "transport", "stores", "env", "config", "tls", "connector", CORE]),
@@ -285,6 +286,7 @@ const ACTOR_LAYERS: &[&str] = &[
     "instances",
     "heartbeat",
     "sharding",
+    "rows",
     "system",
 ];
 

@@ -365,7 +365,10 @@ impl Handler<Shutdown> for Heartbeat {
             self.shared.finished.send_replace(Some(Ok(())));
             return;
         }
-        self.input(Input::SetUnregister(self.shared.unregisters.load(Ordering::Relaxed)), ctx);
+        let unregisters = self.shared.unregisters.load(Ordering::Relaxed);
+        #[cfg(feature = "messages")]
+        let unregisters = unregisters && !self.shared.holds_rows.load(Ordering::Relaxed);
+        self.input(Input::SetUnregister(unregisters), ctx);
         self.input(Input::Shutdown, ctx);
     }
 }

@@ -229,6 +229,8 @@ impl System {
     }
 
     async fn shut_down(&self) {
+        #[cfg(feature = "messages")]
+        self.rings.iter().for_each(|ring| ring.rows.close_stores());
         self.tree.stop_all().await;
         if let Some(gossip) = &self.gossip {
             gossip.store.hub.close();

@@ -19,4 +19,13 @@ impl Config {
         let advertises_loopback = memberlist.advertise_addr.is_empty() || is_loopback(&memberlist.advertise_addr);
         self.has_simulated_network || (binds_loopback && advertises_loopback)
     }
+
+    /// Returns `true` if replicated rows found their first layout by themselves. With a store other than gossip, the
+    /// instances can be on several hosts although they would gossip on loopback.
+    #[cfg(feature = "messages")]
+    pub(crate) fn founds_rows(&self) -> bool {
+        let has_local_address = self.node.address.rsplit_once(':').is_some_and(|(host, _)| is_loopback(host));
+        let has_local_ring = self.has_simulated_network || self.kv.store == super::StoreKind::Memberlist;
+        self.is_development() && (has_local_ring || has_local_address)
+    }
 }

@@ -254,6 +254,21 @@ impl NodeBuilder {
         self
     }
 
+    /// Declares that this node's instance in `ring` has a store for the [replicated rows](crate::rows) `name`. A gateway
+    /// needs no declaration.
+    ///
+    /// The instance does not register until the rows have [started](crate::rows::ReplicatedBuilder::start), so start
+    /// them before you wait for [`Node::ready`].
+    ///
+    /// Requires the feature `messages`.
+    #[cfg(feature = "messages")]
+    pub fn replicated_rows(mut self, ring: impl Into<String>, name: impl Into<String>) -> Self {
+        let ring = ring.into();
+        let name = name.into();
+        self.instance_options.rows.entry(ring.clone()).or_default().insert(name.clone());
+        self.instance_actor(ring, name)
+    }
+
     /// Publishes the version of an application feature in this node's instance of every ring.
     ///
     /// The application defines both numbers. Other nodes read them from
@@ -350,7 +365,9 @@ impl NodeBuilder {
         #[cfg(feature = "messages")]
         if let Some(name) = self.instance_options.actors.keys().find(|name| !is_joined(name)) {
             let reason = format!("names ring {name:?}, which this node does not join");
-            return Err(StartError::config("NodeBuilder::instance_actor", reason));
+            let has_rows = self.instance_options.rows.contains_key(name);
+            let method = if has_rows { "NodeBuilder::replicated_rows" } else { "NodeBuilder::instance_actor" };
+            return Err(StartError::config(method, reason));
         }
         if !self.http_by_host && !self.config.http.listen.is_empty() {
             let reason = "is set, but no server would listen there; start the node with NodeBuilder::serve, or \

@@ -20,6 +20,11 @@ pub(super) fn missing(system: &System) -> Vec<NotReady> {
         let reason = ring.heartbeat.as_ref()?.own.load().not_ready.clone()?;
         Some(NotReady::Ring { ring: ring.config.name.clone(), reason })
     });
+    #[cfg(feature = "messages")]
+    let rings = rings.chain(system.rings.iter().flat_map(|ring| {
+        let not_ready = |reason| NotReady::Ring { ring: ring.config.name.clone(), reason };
+        ring.rows.why_not_ready().into_iter().map(not_ready)
+    }));
     let joining = system.is_joining().then_some(NotReady::Joining);
     let scopes = system.primary_catch_up().filter(|_| joining.is_none()).map(CatchUp::scopes).unwrap_or_default();
     let progress = scopes.into_iter().filter(|scope| scope.blocks_readiness).filter_map(|scope| scope.progress);

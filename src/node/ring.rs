@@ -29,6 +29,8 @@ use crate::actors::ring::published::Published;
 use crate::actors::ring::watcher::route_counts::RouteOutcome;
 use crate::actors::ring::watcher::shadow::ShadowRing;
 use crate::actors::ring::watcher::shared::RingShared;
+#[cfg(feature = "messages")]
+use crate::actors::rows::registry::RingRows;
 use crate::actors::sharding::registry::Registry;
 use crate::actors::supervision::ask::ask;
 use crate::actors::system::System;
@@ -77,6 +79,8 @@ pub struct RingHandle {
     mirror: Option<Arc<MirrorShared>>,
     shard_sizes: Option<ShardSizes>,
     sharding: Arc<Registry>,
+    #[cfg(feature = "messages")]
+    rows: Arc<RingRows>,
     /// How the node ended, once it has.
     exit: watch::Receiver<Option<Exit>>,
 }
@@ -94,6 +98,8 @@ impl RingHandle {
             mirror: system.mirror.clone(),
             shard_sizes: system.shard_sizes.clone(),
             sharding: system.sharding.clone(),
+            #[cfg(feature = "messages")]
+            rows: entry.rows.clone(),
             exit: system.tree.exit(),
         }
     }
@@ -289,6 +295,12 @@ impl RingHandle {
         self.heartbeat.as_ref()
     }
 
+    /// Returns the sets of replicated rows that run in this ring on this node.
+    #[cfg(feature = "messages")]
+    pub(crate) const fn row_sets(&self) -> &Arc<RingRows> {
+        &self.rows
+    }
+
     /// Returns the ring value last received from the store, including tombstones.
     #[must_use]
     pub fn desc(&self) -> Desc {
@@ -349,8 +361,10 @@ impl RingHandle {
     /// Returns the reason why this node's instance is not ready to serve in this ring, if there is one.
     #[must_use]
     pub fn not_ready(&self) -> Option<NotReady> {
-        let reason = self.own()?.not_ready.clone()?;
-        Some(NotReady::Ring { ring: self.name.to_string(), reason })
+        let reason = self.own()?.not_ready.clone();
+        #[cfg(feature = "messages")]
+        let reason = reason.or_else(|| self.rows.why_not_ready().into_iter().next());
+        reason.map(|reason| NotReady::Ring { ring: self.name.to_string(), reason })
     }
 
     /// Returns whether the ring is healthy, degraded or failing, with its dead instances and the shares of the key space
@@ -428,9 +442,21 @@ impl RingHandle {
     /// A node with two stores leaves a LEFT entry in Consul or etcd, which Cortex, Mimir, Loki and Tempo count as an
     /// unhealthy instance. If they read that store, set `kv.multi.keep_tombstones: false`.
     ///
+    /// The replicated rows that run on this node drop the instance from their layouts too, and restore its copies
+    /// elsewhere. A member of a layout counts as found even if the ring has no entry for it.
+    ///
     /// # Errors
-    /// Returns [`StoreError`] if the store could not be written.
+    /// Returns [`StoreError`] if the store could not be written, or no member of a layout could be reached.
     pub async fn forget(&self, id: &str) -> Result<bool, StoreError> {
+        let was_found = self.forget_entry(id).await?;
+        #[cfg(feature = "messages")]
+        if self.rows.forget(id).await.map_err(StoreError::Aborted)? {
+            return Ok(true);
+        }
+        Ok(was_found)
+    }
+
+    async fn forget_entry(&self, id: &str) -> Result<bool, StoreError> {
         let forgotten = id.to_owned();
         let callback = Box::new(move |current: Option<&Value>| {
             let Some(desc) = current.and_then(|value| value.downcast_ref::<Desc>()) else { return CasAction::Keep };

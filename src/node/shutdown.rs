@@ -16,6 +16,9 @@ impl Node {
     /// The node hands off its [shards](crate::sharding), leaves every ring, flushes pending mirror writes to the
     /// secondary store, and sends a leave message to the gossip cluster. Each step has a timeout, and the report lists
     /// the steps that did not finish. Calling this again waits for the shutdown and returns the same report.
+    ///
+    /// An instance that unregisters first moves its replicated rows to the others, for at most `hand_over_timeout`. If
+    /// that fails, it stays LEAVING in the ring, and the report states why its disk is still needed.
     pub async fn leave(&self) -> LeaveReport {
         self.system.leaving.store(true, Ordering::Relaxed);
         let (done, left) = oneshot::channel();

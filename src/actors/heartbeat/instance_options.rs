@@ -23,6 +23,9 @@ pub(crate) struct InstanceOptions {
     /// The names of the application's actors, by ring name.
     #[cfg(feature = "messages")]
     pub(crate) actors: BTreeMap<String, std::collections::BTreeSet<String>>,
+    /// The names of those actors that serve replicated rows.
+    #[cfg(feature = "messages")]
+    pub(crate) rows: BTreeMap<String, std::collections::BTreeSet<String>>,
 }
 
 impl InstanceOptions {

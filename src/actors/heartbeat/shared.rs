@@ -86,6 +86,9 @@ pub(crate) struct HeartbeatShared {
     pub(crate) durable: Arc<Mutex<Option<LifecycleDurable>>>,
     /// Whether the next shutdown removes the instance from the ring.
     pub(crate) unregisters: AtomicBool,
+    /// Whether the instance may have replicated rows, which keep it in the ring. Only a leave that moves them ends that.
+    #[cfg(feature = "messages")]
+    pub(crate) holds_rows: AtomicBool,
     /// The callback from `NodeBuilder::try_hand_over`, with its progress.
     pub(crate) hand_overs: Option<Arc<HandOvers>>,
     /// The result of leaving the ring, once finished. An error names the write that failed and the cause.

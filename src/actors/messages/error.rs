@@ -29,6 +29,11 @@ impl MessageError {
         self.fault.kind
     }
 
+    /// Returns the explanation, without the message's name and receiver.
+    pub(crate) fn cause(&self) -> &str {
+        &self.fault.text
+    }
+
     /// Returns `false` if the message was not handled and never will be, so that sending it again is safe.
     #[must_use]
     pub const fn may_have_been_handled(&self) -> bool {

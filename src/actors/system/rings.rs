@@ -31,6 +31,8 @@ use crate::actors::migration::multi_store::Shadow;
 use crate::actors::ring::watcher::shadow::ShadowRing;
 use crate::actors::ring::watcher::shared::{RingLinks, RingShared, RingSource};
 use crate::actors::ring::watcher::{RingWatcher, write_check};
+#[cfg(feature = "messages")]
+use crate::actors::rows::registry::RingRows;
 use crate::config::spread_minimizing::{self, SpreadPosition};
 use crate::config::{Config, RingConfig, TokenStrategy};
 use crate::stores::timed::NodeStore;
@@ -46,6 +48,8 @@ pub(crate) struct RingEntry {
     pub(crate) heartbeat_actor: Option<Addr<Heartbeat>>,
     /// The zones that have appeared in metrics. Their series are never removed.
     pub(crate) zones: Mutex<BTreeSet<Arc<str>>>,
+    #[cfg(feature = "messages")]
+    pub(crate) rows: Arc<RingRows>,
 }
 
 /// Registers each ring's codec with its merge rules.
@@ -110,7 +114,16 @@ pub(super) fn start_ring(
     if !ring.join {
         spawner.spawn_task(write_check::run_checks(shared.clone()));
     }
-    RingEntry { config: ring.clone(), shared, shadow, heartbeat, heartbeat_actor, zones: Mutex::default() }
+    RingEntry {
+        config: ring.clone(),
+        shared,
+        shadow,
+        heartbeat,
+        heartbeat_actor,
+        zones: Mutex::default(),
+        #[cfg(feature = "messages")]
+        rows: RingRows::new(instance_options.rows.get(&ring.name)),
+    }
 }
 
 /// Returns a ring's lookup options.
@@ -254,6 +267,8 @@ fn start_heartbeat(
         events: events.clone(),
         durable: Arc::default(),
         unregisters: AtomicBool::new(ring.unregister_on_shutdown),
+        #[cfg(feature = "messages")]
+        holds_rows: AtomicBool::new(instance_options.rows.contains_key(&ring.name)),
         hand_overs,
         finished: watch::Sender::new(None),
         counts: LifecycleMetrics::default(),

@@ -26,6 +26,8 @@ impl System {
         // Hand off the shards first. While the instance is still in its rings, peers wait for it to release its
         // shards.
         let mut unfinished = self.sharding.leave().await;
+        #[cfg(feature = "messages")]
+        unfinished.extend(self.leave_rows().await);
         unfinished.extend(self.leave_rings().await);
         unfinished.extend(self.leave_partitions().await);
         #[cfg(feature = "messages")]

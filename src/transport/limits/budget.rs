@@ -126,6 +126,12 @@ impl ByteBudget {
         self.free.load(Ordering::Relaxed)
     }
 
+    /// Returns whether a permit or a clone of this budget exists.
+    #[cfg(feature = "messages")]
+    pub(crate) fn has_permits(&self) -> bool {
+        Arc::strong_count(&self.free) > 1
+    }
+
     /// Returns an empty permit, to be grown as bytes arrive.
     #[must_use]
     pub fn permit(&self) -> BytePermit {
