@@ -26,7 +26,7 @@ use serde_json::Value;
 /// Runs one target over one input.
 type Target = fn(&[u8]);
 
-const TARGETS: [(&str, Target); 11] = [
+const TARGETS: [(&str, Target); 12] = [
     ("packet", targets::packet),
     ("stream", targets::stream),
     ("label", targets::label),
@@ -38,6 +38,7 @@ const TARGETS: [(&str, Target); 11] = [
     ("grafana_frame", targets::grafana_frame),
     ("compact", targets::compact),
     ("message_frame", targets::message_frame),
+    ("rows_message", targets::rows_message),
 ];
 
 /// The named seeds of each target.
@@ -177,6 +178,10 @@ fn seeds() -> Result<Seeds> {
     for (index, frame) in requests.iter().chain(&others).enumerate() {
         frame.encode(&mut stream);
         seeds.add("message_frame", &index.to_string(), stream.clone());
+    }
+    for line in fs::read_to_string(root("core/src/rows/tests/formats.txt"))?.lines() {
+        let (name, bytes) = line.split_once(' ').context("a line lacks its name")?;
+        seeds.add("rows_message", name, hex::decode(bytes)?);
     }
     Ok(seeds)
 }

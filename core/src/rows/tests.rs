@@ -2,4 +2,13 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod agreement;
+mod encoding;
+mod fixtures;
+mod formats;
+mod moves;
+mod placement;
+mod planning;
 mod simulation;
+mod verdicts;
+mod votes;

@@ -16,7 +16,10 @@ use crate::kv::gossip::Input;
 use crate::kv::gossip::transfer::{Envelope, Transfers};
 use crate::kv::{Codecs, GossipConfig, GossipStore, Value};
 use crate::ring::{Desc, Instance, RingCodec};
-use crate::sharding::frame::{Frame, MAX_MESSAGE, from_payload};
+use crate::rows::decisions::saved::Saved;
+use crate::rows::model::message::{Request, Response};
+use crate::rows::model::view::View;
+use crate::sharding::frame::{Frame, MAX_MESSAGE, from_payload, to_payload};
 use crate::wire::NodeName;
 use crate::wire::compact::Compact;
 use crate::wire::grafana::{self, Connection, FrameDecoder};
@@ -384,5 +387,24 @@ pub fn message_frame(mut data: &[u8]) {
             let _ = from_payload::<serde_json::Value>(request.payload);
         }
         data = &data[size..];
+    }
+}
+
+/// Decodes a message, a record or a saved state of replicated rows. A message is the same after encoding it again. A
+/// valid record gives no key more replicas than its factor, and no request succeeds without replies.
+pub fn rows_message(data: &[u8]) {
+    if let Ok(request) = from_payload::<Request>(data) {
+        assert_eq!(to_payload(&request).and_then(|again| from_payload(&again)), Ok(request));
+    }
+    if let Ok(response) = from_payload::<Response>(data) {
+        assert_eq!(to_payload(&response).and_then(|again| from_payload(&again)), Ok(response));
+    }
+    let record = Saved::decode(data).ok().and_then(|saved| saved.record).or_else(|| from_payload(data).ok());
+    let Some(view) = record.and_then(|record| View::new(record).ok()) else { return };
+    let ring_key = crc32fast::hash(data);
+    for (shard, layout) in view.shards("shop").both().zip(view.record.layouts()) {
+        assert!(shard.replicas(ring_key).len() <= layout.replication.factor);
+        assert!(!shard.need_for_key(ring_key).is_met(|_| false));
+        assert!(!shard.need_for_all_keys().is_met(|_| false));
     }
 }
