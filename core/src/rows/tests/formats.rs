@@ -170,7 +170,7 @@ fn responses_keep_their_bytes() {
         ("report-join", report(Wish::Join(member("a1")))),
         ("report-leave", report(Wish::Leave { has_offered: true })),
         ("vote", Ok(Reply::Vote { promised: BALLOT, accepted })),
-        ("differences", Ok(Reply::Differences(Page { tenants, unreadable: Some(text("x")), next: Some(position()) }))),
+        ("differences", Ok(Reply::Differences(Page { tenants, unreadable: vec![position()], next: Some(position()) }))),
         ("count", Ok(Reply::Count { rows: 9, next: None })),
         ("lacking", Ok(Reply::Lacking([key()].into()))),
         ("unreachable", Err(Failure::Unreachable(text("closed")))),
