@@ -11,6 +11,7 @@
 //! | `measure` | timing, process statistics and reports for benchmarks |
 //! | `limits` | the limits between hosts, for benchmarks and soaks on loopback |
 //! | `network` | network namespaces on a bridge |
+//! | `rows` | a row and an in-memory store, for replicated rows |
 //! | `certificates` | certificate authorities and TLS files |
 //! | `child_process` | child processes that stop with their test |
 
@@ -26,6 +27,7 @@ pub mod limits;
 pub mod measure;
 pub mod network;
 pub mod peers;
+pub mod rows;
 pub mod servers;
 
 use std::fs::File;
