@@ -12,7 +12,7 @@ use clap::{Command, Parser};
 const GROUPS: [(&str, &[&str]); 5] = [
     ("Setup", &["dev", "agent", "config", "deploy"]),
     ("Health", &["status", "members", "problems", "explain", "wait", "decode", "debug"]),
-    ("Data", &["ring", "partitions", "shards", "kv"]),
+    ("Data", &["ring", "partitions", "rows", "shards", "kv"]),
     ("Migration", &["migrate", "inspect", "label"]),
     ("Encryption", &["keygen", "keys"]),
 ];

@@ -16,6 +16,7 @@ pub(crate) mod migrate;
 pub(crate) mod partitions;
 pub(crate) mod problems;
 pub(crate) mod ring;
+pub(crate) mod rows;
 pub(crate) mod shards;
 pub(crate) mod status;
 pub(crate) mod wait;

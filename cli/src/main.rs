@@ -82,6 +82,9 @@ enum Command {
     Ring(commands::ring::Ring),
     /// Show partition rings, change the state of a partition, or remove an owner.
     Partitions(commands::partitions::Partitions),
+    /// Show replicated rows, found their first layout, or accept the loss of disks.
+    #[command(subcommand)]
+    Rows(commands::rows::RowsCommand),
     /// Show each shard's owner, epoch and moves, or drain a node of its shards.
     Shards(commands::shards::Shards),
     /// Read and write the key-value store through a node.
@@ -161,6 +164,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Wait(wait) => block_on_with_code(wait.run(&target, output)),
         Command::Ring(ring) => block_on(ring.run(&target, output)),
         Command::Partitions(partitions) => block_on(partitions.run(&target, output)),
+        Command::Rows(command) => block_on_with_code(command.run(&target, output)),
         Command::Shards(shards) => block_on(shards.run(&target, output)),
         Command::Kv(command) => block_on(command.run(&target, output)),
         Command::Migrate(command) => block_on_with_code(command.run(&target, output)),

@@ -75,7 +75,7 @@ groups:
       # which can take hours, seeds that do not gossip yet are expected to be unreachable.
       - alert: AnnulusProblem
         expr: >-
-          annulus_problems{job=~"annulus", code!~"actor_panicked|alone|broadcasts_lost|clock_off|direct_path_lost|entry_overwritten|export_blocked|fleet_on_other_store|foreign_keys|foreign_label|future_heartbeat|id_taken|key_dated_ahead|mirror_behind|name_taken|no_active_partition|owns_nothing|partition_without_owner|primary_refuses_writes|ring_degraded|ring_failing|runtime_config_refused|runtime_file_awaited|seed_unreachable|store_lost|suspected_merge|tokens_held|too_few_instances|too_few_zones|udp_blocked"} > 0
+          annulus_problems{job=~"annulus", code!~"actor_panicked|alone|broadcasts_lost|clock_off|direct_path_lost|entry_overwritten|export_blocked|fleet_on_other_store|foreign_keys|foreign_label|future_heartbeat|id_taken|key_dated_ahead|mirror_behind|name_taken|no_active_partition|owns_nothing|partition_without_owner|primary_refuses_writes|ring_degraded|ring_failing|rows_degraded|rows_failing|runtime_config_refused|runtime_file_awaited|seed_unreachable|store_lost|suspected_merge|tokens_held|too_few_instances|too_few_zones|udp_blocked"} > 0
           or
           annulus_problems{job=~"annulus", code=~"alone|seed_unreachable"} > 0
           unless on (cluster, namespace, job, instance) (
@@ -113,7 +113,7 @@ groups:
             unless on (cluster, namespace, job, instance, name) ring_members{job=~"annulus", state="Unhealthy"} > 0
             unless on (cluster, namespace, job, instance)
             annulus_problems{job=~"annulus", code=~"store_lost|primary_refuses_writes"} > 0
-            or annulus_problems{job=~"annulus", code="too_few_zones"} > 0
+            or annulus_problems{job=~"annulus", code=~"rows_degraded|too_few_zones"} > 0
           )
         for: 30m
         labels: { severity: warning }
@@ -145,7 +145,7 @@ groups:
       - alert: AnnulusLookupsFail
         expr: >-
           max by (cluster, namespace, job, instance) (
-            annulus_problems{job=~"annulus", code=~"ring_failing|too_few_instances"}
+            annulus_problems{job=~"annulus", code=~"ring_failing|rows_failing|too_few_instances"}
           ) > 0
           unless on (cluster, namespace, job, instance) annulus_ready{job=~"annulus"} == 0
         for: 1m

@@ -16,5 +16,6 @@ pub(super) mod messages;
 pub(super) mod migration;
 pub(super) mod partitions;
 pub(super) mod rings;
+pub(super) mod rows;
 pub(super) mod settings;
 pub(super) mod shards;

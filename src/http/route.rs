@@ -13,7 +13,7 @@ use super::call::{Call, decode};
 use super::error::ApiError;
 use super::handlers::{
     actors, backup, catch_up, events, explain, fleet, health, keys, kv, labels, members, messages, migration,
-    partitions, rings, shards,
+    partitions, rings, rows, shards,
 };
 use super::pages;
 use super::response::{Response, json};
@@ -122,6 +122,10 @@ pub static ROUTES: &[Route] = routes! {
         PUT rings::make_read_only, DELETE rings::make_writable
     }
     "/api/v1/rings/{name}/forget/{id*}" "remove an instance that will not come back" { POST rings::forget }
+    "/api/v1/rows" "all sets of replicated rows that this node runs" { GET rows::list }
+    "/api/v1/rings/{name}/rows/{rows}" "one set of replicated rows" { GET rows::show }
+    "/api/v1/rings/{name}/rows/{rows}/found" "create the first layout" { POST rows::found }
+    "/api/v1/rings/{name}/rows/{rows}/accept-loss" "give up lost disks" { POST rows::accept_loss }
     "/partition-ring/{name}" "partition ring page; JSON as /api/v1/partition-rings/{name}" {
         GET pages::partitions::show, POST pages::partitions::submit
     }

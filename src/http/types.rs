@@ -3,6 +3,7 @@
 //! Later versions may add fields, so clients should ignore unknown ones. `docs/reference/http.md` shows the JSON.
 
 mod fleet;
+mod rows;
 mod shards;
 mod store;
 
@@ -13,6 +14,7 @@ use annulus_core::ring::RingInstance;
 use serde::{Deserialize, Serialize};
 
 pub use self::fleet::{Fleet, FleetNode, RingSummary, Summary};
+pub use self::rows::{LostDisks, RowSets, RowsProgress};
 pub use self::shards::{ShardDrain, ShardTables};
 pub use self::store::{
     CatchUp, Deleted, GossipedMessage, Imported, Messages, MessagesForgotten, StoreChange, StoreEntry, StoreKeys,
@@ -34,6 +36,7 @@ pub use annulus_core::migration::{Gate, MigrationStatus, ParityReport, Rollback}
 pub use annulus_core::ring::fleet::{ListedNode, NodeState};
 pub use annulus_core::ring::partition::PartitionState;
 pub use annulus_core::ring::{InstanceState, Operation};
+pub use annulus_core::rows::decisions::status::{RowsChange, RowsHealth, RowsMember, RowsStatus};
 pub use annulus_core::swim::{NodeRole, ProbeWay};
 pub use annulus_core::wire::message::MemberState;
 

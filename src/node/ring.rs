@@ -371,6 +371,8 @@ impl RingHandle {
     /// that cannot be written or read. [`Node::verdict`](super::Node::verdict) covers all rings and the node itself.
     #[must_use]
     pub fn verdict(&self) -> RingVerdict {
+        #[cfg(feature = "messages")]
+        self.rows.update_verdict(&self.shared);
         self.shared.verdict()
     }
 

@@ -74,16 +74,23 @@ struct Finding {
 }
 
 pub(super) fn of(system: &System, disclosure: Disclosure) -> Verdict {
+    #[cfg(feature = "messages")]
+    system.rings.iter().for_each(|ring| ring.rows.update_verdict(&ring.shared));
     let rings: Vec<RingVerdict> = system.rings.iter().map(|ring| ring.shared.verdict()).collect();
     let describe = |ring: &RingVerdict| match rings.len() {
         1 => ring.summary.clone(),
         _ => format!("Ring {}: {}", ring.ring, ring.summary),
     };
+    let has_concerns =
+        |name: &str| system.rings.iter().any(|ring| ring.config.name == name && ring.shared.has_concerns());
     let of_ring = |ring: &RingVerdict| Finding {
         health: ring.health,
         starting: ring.starting,
         text: describe(ring),
-        command: shell_command("annulus ring", &[&ring.ring]),
+        command: match has_concerns(&ring.ring) {
+            true => "annulus rows status".to_owned(),
+            false => shell_command("annulus ring", &[&ring.ring]),
+        },
     };
     let mut findings: Vec<Finding> = rings.iter().filter(|ring| ring.health != Health::Healthy).map(of_ring).collect();
     let problems = system.events.current_problems();
@@ -120,7 +127,8 @@ pub(super) fn of(system: &System, disclosure: Disclosure) -> Verdict {
 
 /// Combines the node's problems into one finding. Omits ring faults, which the rings' own verdicts already describe.
 fn of_problems(problems: &[Problem]) -> Option<Finding> {
-    let is_of_ring = |found: &str| RingFault::ALL.into_iter().any(|fault| code(fault).as_str() == found);
+    let of_rings = RingFault::ALL.into_iter().map(code).chain([ProblemCode::RowsDegraded, ProblemCode::RowsFailing]);
+    let is_of_ring = |found: &str| of_rings.clone().any(|code| code.as_str() == found);
     let mut codes: Vec<&str> =
         problems.iter().map(|problem| &*problem.code).filter(|found| !is_of_ring(found)).collect();
     codes.dedup();

@@ -81,6 +81,7 @@ fn targets(path: &str, message_id: u64) -> Vec<String> {
         ("{id}", message_id.as_str()),
         ("{id*}", "absent"),
         ("{partition}", "1"),
+        ("{rows}", "profiles"),
         ("{actor*}", "gossip"),
         ("{file}", "annulus.js"),
     ];

@@ -1,7 +1,7 @@
 //! `annulus migrate`: runs and inspects a migration between stores.
 
 pub(crate) mod canary;
-mod confirm;
+pub(super) mod confirm;
 mod estimate;
 mod forget;
 pub(crate) mod guided;

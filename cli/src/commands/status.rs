@@ -4,9 +4,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use annulus::ProblemCode;
-use annulus::http::types::{Fleet, Health, ListedNode, NodeState, Problem, Verdict};
+use annulus::http::types::{Fleet, Health, ListedNode, NodeState, Problem, RowsStatus, Verdict};
 use annulus_core::wording::rounded_duration;
 
+use super::rows;
 use crate::client::{ApiResponse, NodeArgs};
 use crate::output::table::{Highlight, Table, View};
 use crate::output::verdict::{headline, notice};
@@ -15,6 +16,8 @@ use crate::output::{Format, cell, escape};
 /// The problems that report a doubt about the values.
 const DOUBTS: [ProblemCode; 4] =
     [ProblemCode::DiskOutdated, ProblemCode::DiskSetAside, ProblemCode::ExportBlocked, ProblemCode::ValuesLost];
+
+const ROWS_FAULTS: [ProblemCode; 2] = [ProblemCode::RowsDegraded, ProblemCode::RowsFailing];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Status {
@@ -122,6 +125,7 @@ fn text(fleet: &ApiResponse<Fleet>, view: &View) -> anyhow::Result<String> {
         table.marked(mark, cells);
     }
     let mut text = headline(verdict) + &table.arranged(view)?.into_text();
+    fleet.rows.iter().for_each(|status| text.push_str(&format!("\n{}", rows::overview(status))));
     if let Some(export) = fleet.describe_last_export() {
         text.push_str(&format!("\n{export}\n"));
     }
@@ -136,7 +140,9 @@ fn text(fleet: &ApiResponse<Fleet>, view: &View) -> anyhow::Result<String> {
              Node::announce_api).\n",
         );
     }
-    let is_new = |problem: &&Problem| !repeats(problem, verdict);
+    // Every node reports the same faults of the rows.
+    let is_shown = |problem: &Problem| is_among(problem, &ROWS_FAULTS) && !fleet.rows.iter().all(RowsStatus::is_fine);
+    let is_new = |problem: &&Problem| !repeats(problem, verdict) && !is_shown(problem);
     let mut lines = fleet.wrong.clone();
     for said in fleet.nodes.iter().filter_map(|node| node.summary.as_ref()) {
         for problem in said.problems.iter().filter(is_new) {

@@ -23,6 +23,8 @@ fn commands_identify_an_observer_and_cannot_write_through_it() {
         "partitions state ingest 3 INACTIVE",
         "partitions lock ingest 3",
         "partitions forget ingest a",
+        "rows found ingester profiles",
+        "rows accept-loss ingester profiles 1",
         "migrate restore",
         "migrate forget gone",
         "migrate flip",

@@ -547,6 +547,20 @@ problem_codes! {
             this node.",
         not_ready: "always",
     }
+    RowsDegraded = "rows_degraded" {
+        explanation: "For longer than the heartbeat timeout, [replicated rows](replication.md) have lacked a copy, or a \
+            change of their layout has been blocked. Requests succeed. The message names the instances and the causes.",
+        remedy: "Run `annulus rows status`, and stop only instances that may stop. Start the missing instances or fix \
+            their disks; they then catch up by themselves. Remove those that will not return with `annulus ring forget`.",
+        alert: "AnnulusRingDegraded",
+    }
+    RowsFailing = "rows_failing" {
+        explanation: "Requests for [replicated rows](replication.md) can fail. Members are missing in several zones, \
+            the first layout has not been founded, or this node cannot find the layout. The message gives the cause.",
+        remedy: "Run `annulus rows status`. Start the missing instances with their disks. If those are lost for good, \
+            start replacements and run `annulus rows accept-loss`. For a new service, run `annulus rows found`.",
+        alert: "AnnulusLookupsFail",
+    }
     RuntimeConfigCached = "runtime_config_cached" {
         explanation: "The node started without a usable runtime file. It uses its saved copy, or waits if it has no \
             trustworthy copy.",

@@ -1,8 +1,8 @@
 //! The node's time, tasks, network and ring, as the procedures see them.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use annulus_core::clock::Now;
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-use super::reports;
+use super::registry::RingRows;
 use crate::actors::heartbeat::shared::HeartbeatShared;
 use crate::actors::instances::InstanceActors;
 use crate::actors::membership::seed_tracker::SeedStatus;
@@ -40,8 +40,7 @@ pub(super) struct NodeHost {
     pub(super) omitted: Vec<Rule>,
     /// Whether the snapshot has had the fleet's ring.
     pub(super) has_read_ring: AtomicBool,
-    /// The status that was reported last.
-    pub(super) reported: Mutex<Option<RowsStatus>>,
+    pub(super) registry: Weak<RingRows>,
 }
 
 impl NodeHost {
@@ -151,9 +150,9 @@ impl Host for NodeHost {
     }
 
     fn publish(&self, status: RowsStatus) {
-        let mut reported = self.reported.lock();
-        reports::report(&self.ring, reported.as_ref(), &status);
-        *reported = Some(status);
+        if let Some(registry) = self.registry.upgrade() {
+            registry.report(&self.ring, &status);
+        }
     }
 
     fn omits(&self, rule: Rule) -> bool {

@@ -4,13 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use annulus_core::rows::decisions::status::RowsStatus;
+use annulus_core::rows::decisions::survey::Survey;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::RowSet;
+use super::reports::{Reports, concern};
 use super::requests::RequestMetrics;
 use crate::actors::protocol::{Drill, Fault};
+use crate::actors::ring::watcher::shared::RingShared;
 
 pub(crate) struct RingRows {
     /// The names of the sets for which this node's instance has a store.
@@ -24,6 +28,7 @@ struct Named {
     instance: Option<Arc<RowSet>>,
     gateways: Vec<Weak<RowSet>>,
     requests: Arc<RequestMetrics>,
+    reports: Arc<Mutex<Reports>>,
 }
 
 impl RingRows {
@@ -58,6 +63,21 @@ impl RingRows {
 
     fn instance(&self, name: &str) -> Option<Arc<RowSet>> {
         self.by_name.lock().get(name)?.instance.clone()
+    }
+
+    /// Reports a set's status after a survey.
+    pub(super) fn report(&self, ring: &RingShared, status: &RowsStatus) {
+        self.update_verdict(ring);
+        let reports = self.by_name.lock().entry(status.name.clone()).or_default().reports.clone();
+        reports.lock().report(ring, status);
+    }
+
+    /// Passes the present state of the sets to the ring's verdict. That of a set which has not started is unknown.
+    pub(crate) fn update_verdict(&self, ring: &RingShared) {
+        let unstarted = self.declared.iter().filter(|name| self.instance(name).is_none());
+        let unknown = unstarted.map(|name| RowsStatus::of(&ring.name, name, &Survey::default()));
+        let statuses = unknown.chain(self.sets().into_iter().map(|set| set.rows.status()));
+        ring.set_concerns(statuses.filter_map(|status| concern(&status)).collect());
     }
 
     /// Returns a reason for each set that keeps the node from being ready.

@@ -90,7 +90,7 @@ impl Setup {
             rng: Mutex::new(self.node.env.rng()),
             omitted: self.omitted.clone(),
             has_read_ring: false.into(),
-            reported: Mutex::default(),
+            registry: Arc::downgrade(&self.registry),
         })
     }
 

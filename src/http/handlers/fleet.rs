@@ -10,11 +10,13 @@ use std::time::Duration;
 use annulus_core::cold::ColdSort as _;
 use annulus_core::migration::retirement::Retirement;
 use annulus_core::ring::fleet::NodeState;
+use futures_util::future::join;
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 
 use super::health::state;
 use super::members::{membership, observers};
+use super::rows;
 use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
@@ -73,7 +75,7 @@ pub(crate) async fn summary(call: Call) -> Result<Response, ApiError> {
 
 /// Returns the summaries of all nodes.
 pub(crate) async fn fleet(call: Call) -> Result<Response, ApiError> {
-    let query = call.shared.fleet.query(call.node()).await;
+    let (query, ()) = join(call.shared.fleet.query(call.node()), rows::survey(call.node())).await;
     let fleet = call.shared.fleet.evaluate(call.node(), &query, call.disclosure());
     let stores_of = |one: &FleetNode| one.summary.as_ref().map(Summary::stores).unwrap_or_default();
     let stores: Vec<_> = fleet.nodes.iter().map(stores_of).collect();
@@ -180,7 +182,8 @@ impl FleetCache {
         let unreachable = roster.iter().find(|one| one.state == NodeState::Unreachable);
         degrade(&mut verdict, unreachable.map(|one| format!("{} is unreachable, and lookups still return it", one.id)));
         verdict.notices.extend(node_list::unchecked_settings(node, &roster));
-        Fleet { nodes, wrong, unseen, roster, durability, verdict, observers: observers(node) }
+        let rows = rows::statuses(node, disclosure);
+        Fleet { nodes, wrong, unseen, roster, durability, verdict, observers: observers(node), rows }
     }
 
     /// Lists the uses of the old store, unless the cached list is fresh. Concurrent callers share one scan.

@@ -51,9 +51,15 @@ pub(crate) async fn ready(call: Call) -> Result<Response, ApiError> {
     let warnings = problems.into_iter().filter(|problem| problem.severity == Severity::Warning);
     // Omit the problems about the ring as a whole: this node's readiness response must not change because other
     // instances died.
-    let of_ring =
-        [ProblemCode::RingDegraded, ProblemCode::RingFailing, ProblemCode::TooFewInstances, ProblemCode::TooFewZones]
-            .map(ProblemCode::as_str);
+    let of_ring = [
+        ProblemCode::RingDegraded,
+        ProblemCode::RingFailing,
+        ProblemCode::TooFewInstances,
+        ProblemCode::TooFewZones,
+        ProblemCode::RowsDegraded,
+        ProblemCode::RowsFailing,
+    ]
+    .map(ProblemCode::as_str);
     let warnings = warnings.filter(|problem| !of_ring.contains(&&*problem.code));
     let warnings: String = warnings.map(|problem| format!("\nwarning: {problem}")).collect();
     // Scripts read the first line, so warnings go after it.

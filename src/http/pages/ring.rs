@@ -3,6 +3,7 @@
 pub(super) mod diagram;
 pub(super) mod forget;
 pub(super) mod instances;
+mod rows;
 
 use std::collections::BTreeMap;
 
@@ -20,6 +21,7 @@ use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::handlers::rings;
 use crate::http::handlers::rings::{hash_of, operation, owners, ring};
+use crate::http::handlers::rows::statuses;
 use crate::http::response::{Response, json};
 use crate::http::types::{InstanceStatus, Lookup, RingStatus};
 use crate::node::{RingHandle, RingVerdict};
@@ -44,10 +46,12 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let diagram = Diagram::of(&snapshot);
     let confirmation = forget::confirmation(&call, &ring, &status).await?;
     let agreement = agreement(&call, &status).await;
+    let sets = statuses(call.node(), call.disclosure());
     let body = html! {
         (form_result(&call))
         (confirmation)
         (parts::verdict(verdict.health, verdict.starting, &verdict.summary, &impact(&verdict)))
+        @for set in sets.iter().filter(|set| set.ring == status.name) { (rows::card(set)) }
         div.ring-layout {
             (card("ownership", "Key ownership", &diagram.draw(mark.as_ref())))
             div {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_core::kv::StoreName;
 use annulus_core::ring::fleet::ListedNode;
+use annulus_core::rows::decisions::status::RowsStatus;
 use annulus_core::wording;
 use serde::{Deserialize, Serialize};
 
@@ -75,6 +76,9 @@ pub struct Fleet {
     /// The names of the observers.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub observers: BTreeSet<String>,
+    /// The replicated rows that the queried node runs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rows: Vec<RowsStatus>,
 }
 
 /// The wording that the overview page and `annulus status` share.

@@ -9,6 +9,8 @@ mod messages;
 mod migration;
 mod node;
 mod rings;
+#[cfg(feature = "messages")]
+mod rows;
 mod shards;
 mod store;
 mod transport;
@@ -50,6 +52,8 @@ pub(super) fn all() -> impl Iterator<Item = &'static Metric> {
         messages::METRICS,
         #[cfg(feature = "messages")]
         instances::METRICS,
+        #[cfg(feature = "messages")]
+        rows::METRICS,
         migration::METRICS,
         node::METRICS,
     ];

@@ -11,6 +11,8 @@ use annulus_core::kv::gossip::{GossipStats, TombstoneCount};
 use annulus_core::migration::{MigrationStatus, ParitySummary, Phase};
 use annulus_core::ring::partition::PartitionState;
 use annulus_core::ring::{Heartbeat, InstanceState, RingInstance, Snapshot};
+#[cfg(feature = "messages")]
+use annulus_core::rows::decisions::status::RowsStatus;
 use annulus_core::sharding::ShardingStatus;
 
 use super::{Sample, Value};
@@ -49,6 +51,8 @@ pub(super) struct NodeView<'a> {
     rings: Vec<(&'a str, Arc<Snapshot>)>,
     pub(super) verdict: Verdict,
     pub(super) shard_tables: Vec<ShardingStatus>,
+    #[cfg(feature = "messages")]
+    pub(super) rows: Vec<RowsStatus>,
 }
 
 /// The state of a node's gossip components.
@@ -74,6 +78,8 @@ impl<'a> NodeView<'a> {
             rings: rings.collect(),
             verdict: verdict::of(system, Disclosure::Everything),
             shard_tables: system.sharding.tables().iter().map(|table| table.status()).collect(),
+            #[cfg(feature = "messages")]
+            rows: system.rings.iter().flat_map(|ring| ring.rows.sets()).map(|set| set.rows.status()).collect(),
         }
     }
 

@@ -7,12 +7,12 @@ use anyhow::Context as _;
 use crate::output::log::print_stderr;
 
 /// Returns whether an operator can answer. Scripts are never asked.
-pub(super) fn is_interactive() -> bool {
+pub(crate) fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
 /// Prints the warning about `step`, and fails unless the next line of `input` is `yes`.
-pub(super) fn confirm(step: &str, warning: &str, mut input: impl BufRead) -> anyhow::Result<()> {
+pub(crate) fn confirm(step: &str, warning: &str, mut input: impl BufRead) -> anyhow::Result<()> {
     print_stderr(&format!("{warning} Type `yes` to continue:"));
     let mut response = String::new();
     input.read_line(&mut response).context("cannot read the confirmation")?;

@@ -143,6 +143,17 @@ pub enum Suspect {
     Inbound,
 }
 
+/// A state of the data on a ring that keeps the ring from being healthy, even if its lookups succeed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Concern {
+    /// The best health that the ring can have meanwhile.
+    pub health: Health,
+    /// Whether an orderly start passes through this state.
+    pub is_part_of_start: bool,
+    /// A sentence for the verdict.
+    pub text: String,
+}
+
 /// Derives a ring's verdict from its snapshots. It remembers whether the ring is still starting.
 #[derive(Debug)]
 pub struct HealthMonitor {
@@ -169,6 +180,7 @@ pub struct HealthMonitor {
     late: BTreeSet<Arc<str>>,
     /// Whether the ring's instances are the owners in a partition ring.
     owns_partitions: bool,
+    concerns: Vec<Concern>,
 }
 
 impl HealthMonitor {
@@ -190,6 +202,7 @@ impl HealthMonitor {
             suspect: Suspect::Instances,
             late: BTreeSet::new(),
             owns_partitions: false,
+            concerns: Vec::new(),
         }
     }
 
@@ -212,6 +225,17 @@ impl HealthMonitor {
     /// Records whether the ring's instances are the owners in a partition ring.
     pub const fn set_owns_partitions(&mut self, owns_partitions: bool) {
         self.owns_partitions = owns_partitions;
+    }
+
+    /// Records the present concerns about the data on the ring.
+    pub fn set_concerns(&mut self, concerns: Vec<Concern>) {
+        self.concerns = concerns;
+    }
+
+    /// Returns whether the data on the ring affects its verdict.
+    #[must_use]
+    pub const fn has_concerns(&self) -> bool {
+        !self.concerns.is_empty()
     }
 
     /// Returns whether the instances run without tokens because a partition ring places the keys, as Mimir's ingesters
@@ -242,6 +266,19 @@ impl HealthMonitor {
     /// Returns the ring's health verdict. Set `outage` if the store is delivering no heartbeats, in which case deaths
     /// go unnoticed.
     pub fn verdict(&mut self, snapshot: &Snapshot, outage: bool, now: Now) -> RingVerdict {
+        let mut verdict = self.verdict_on_lookups(snapshot, outage, now);
+        let is_new = now.mono.saturating_duration_since(self.started) <= snapshot.options().heartbeat_timeout;
+        let are_starting = is_new && self.concerns.iter().all(|concern| concern.is_part_of_start);
+        verdict.starting |= verdict.health == Health::Healthy && self.has_concerns() && are_starting;
+        for concern in &self.concerns {
+            verdict.health = if verdict.starting { Health::Degraded } else { verdict.health.max(concern.health) };
+            verdict.summary = format!("{} {}", verdict.summary, concern.text);
+        }
+        verdict
+    }
+
+    /// Returns the verdict without the concerns, which have problems of their own.
+    fn verdict_on_lookups(&mut self, snapshot: &Snapshot, outage: bool, now: Now) -> RingVerdict {
         let now = if now.mono < self.latest.mono { self.latest } else { now };
         self.latest = now;
         let shares = if self.is_tokenless(snapshot) { NO_KEYS } else { snapshot.availability() };
@@ -288,9 +325,10 @@ impl HealthMonitor {
             unreadable: shares.unreadable,
             at_risk: shares.at_risk,
         };
+        let impact = summary::impact(&verdict, snapshot, self.has_concerns());
         verdict.summary = match starting {
-            true => summary::starting(&verdict, snapshot, waited),
-            false => summary::running(&verdict, snapshot, &unreachable, &self.late, outage, now),
+            true => summary::starting(snapshot, waited, impact),
+            false => summary::running(&verdict, snapshot, &unreachable, &self.late, outage, now, impact),
         };
         verdict
     }
@@ -300,7 +338,7 @@ impl HealthMonitor {
     /// A crash is a fault at once. Planned changes, such as a rolling restart or the shutdown of the fleet, get one
     /// heartbeat timeout to finish.
     pub fn faults(&mut self, snapshot: &Snapshot, outage: bool, now: Now) -> Vec<(RingFault, String)> {
-        let verdict = self.verdict(snapshot, outage, now);
+        let verdict = self.verdict_on_lookups(snapshot, outage, now);
         let timeout = snapshot.options().heartbeat_timeout;
         let unreachable = Unreachable::of(snapshot, &self.failures);
         let has_crashed = |(one, last): (&RingInstance, Heartbeat)| {

@@ -163,6 +163,17 @@ impl RingShared {
         self.health_clock().stopped_for().is_some()
     }
 
+    /// Records the concerns about the data on the ring, for the following verdicts.
+    #[cfg(feature = "messages")]
+    pub(crate) fn set_concerns(&self, concerns: Vec<annulus_core::ring::health::verdict::Concern>) {
+        self.monitor.lock().set_concerns(concerns);
+    }
+
+    /// Returns whether the data on the ring affected the last verdict.
+    pub(crate) fn has_concerns(&self) -> bool {
+        self.monitor.lock().has_concerns()
+    }
+
     /// Returns the overall health assessment of the ring's current snapshot.
     pub(crate) fn verdict(&self) -> RingVerdict {
         let snapshot = self.snapshot.load_full();

@@ -18,7 +18,7 @@ use crate::wording::{list_names, list_with, percent, rounded_duration};
 const MAX_NAMED: usize = 3;
 
 /// Describes what a starting ring waits for, and for how long.
-pub(super) fn starting(verdict: &RingVerdict, snapshot: &Snapshot, waited: Duration) -> String {
+pub(super) fn starting(snapshot: &Snapshot, waited: Duration, impact: Option<String>) -> String {
     let serves = |id: &str| snapshot.is_healthy(id, Operation::Write);
     // A READONLY instance is not on its way to ACTIVE.
     let others = snapshot.instances().iter().filter(|one| one.state != InstanceState::READONLY);
@@ -37,7 +37,8 @@ pub(super) fn starting(verdict: &RingVerdict, snapshot: &Snapshot, waited: Durat
     let left = snapshot.options().heartbeat_timeout.saturating_sub(waited);
     let waited = rounded_duration(waited);
     let left = rounded_duration(left);
-    format!("Starting: waiting for {goal}, for {waited} so far and up to {left} more. {}", impact(verdict, snapshot))
+    let impact = impact.map(|impact| format!(" {impact}")).unwrap_or_default();
+    format!("Starting: waiting for {goal}, for {waited} so far and up to {left} more.{impact}")
 }
 
 /// Describes the state of a ring that is not starting, and its effect on lookups. `late` lists the instances that run
@@ -49,6 +50,7 @@ pub(super) fn running(
     late: &BTreeSet<Arc<str>>,
     outage: bool,
     now: Now,
+    impact: Option<String>,
 ) -> String {
     let mut sentences = Vec::new();
     if outage {
@@ -74,7 +76,7 @@ pub(super) fn running(
         (false, true) => sentences.push("Lookups use the last known ring.".to_owned()),
         // Omit the shares of the key space here, because they would wrongly suggest that writes work.
         (false, false) if blocks_shards || !unreachable.is_empty() => {}
-        _ => sentences.push(impact(verdict, snapshot)),
+        _ => sentences.extend(impact),
     }
     sentences.join(" ")
 }
@@ -153,10 +155,14 @@ fn shortage(verdict: &RingVerdict, snapshot: &Snapshot, outage: bool) -> Option<
     })
 }
 
-fn impact(verdict: &RingVerdict, snapshot: &Snapshot) -> String {
+/// Describes the effect on writes and reads. With concerns about the data, it does not claim that either work.
+pub(super) fn impact(verdict: &RingVerdict, snapshot: &Snapshot, has_concerns: bool) -> Option<String> {
     let RingVerdict { unwritable, unreadable, at_risk, .. } = *verdict;
     let failure = if verdict.dead_instances > 0 { "one more failure" } else { "one failure" };
-    match (unwritable > 0.0, unreadable > 0.0) {
+    if has_concerns && !lookups_fail(verdict) {
+        return None;
+    }
+    Some(match (unwritable > 0.0 || has_concerns, unreadable > 0.0 || has_concerns) {
         _ if unwritable.min(unreadable) >= 1.0 => "All lookups for writes and reads fail.".to_owned(),
         (true, true) => {
             format!("Ring lookups fail for {} of writes and {} of reads.", percent(unwritable), percent(unreadable))
@@ -167,7 +173,7 @@ fn impact(verdict: &RingVerdict, snapshot: &Snapshot) -> String {
         _ if at_risk >= 1.0 => format!("Writes work; {failure} stops 100 % of them."),
         _ if at_risk > 0.0 => format!("Writes work; {failure} stops up to {} of them.", percent(at_risk)),
         _ => format!("Writes work, and would survive {failure}."),
-    }
+    })
 }
 
 /// Returns the text of a problem: the fault, its effect and the remedy. `key` is the ring's key in the store.

@@ -1,0 +1,191 @@
+//! The faults that follow from a status, and the wording that the ring's page and the command share.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::status::{RowsHealth, RowsMember, RowsStatus};
+use crate::plural::count;
+use crate::wording::list;
+
+/// The number of instances that a sentence names.
+const MAX_NAMED: usize = 5;
+
+#[doc(hidden)]
+impl RowsStatus {
+    /// Returns whether every row has all its copies, and no change is blocked.
+    #[must_use]
+    pub fn is_fine(&self) -> bool {
+        self.health == RowsHealth::Healthy && self.obstacle().is_none()
+    }
+
+    /// Describes the running change, its progress, and the instances that it waits for.
+    #[must_use]
+    pub fn describe_change(&self) -> String {
+        let Some(change) = &self.change else { return "none".to_owned() };
+        let copied = count(change.rows_copied, "row");
+        let left =
+            change.rows_left.map_or_else(|| "the rest not counted yet".to_owned(), |n| format!("at most {n} left"));
+        let mut parts = vec![change.description.clone(), format!("{copied} copied, {left}")];
+        if !change.waits_for.is_empty() {
+            parts.push(format!("waits for {}", list(&change.waits_for, MAX_NAMED)));
+        }
+        parts.extend(self.obstacle().map(|obstacle| format!("blocked by {obstacle}")));
+        parts.join("; ")
+    }
+
+    /// States whether this node may stop, whether its disk is needed, and why it is not ready.
+    #[must_use]
+    pub fn describe_node(&self) -> String {
+        let stop = if self.may_stop { "may stop" } else { "must not stop now" };
+        let disk = if self.is_disk_needed { "its disk is needed" } else { "it has no disk that is needed" };
+        let not_ready = self.not_ready.as_ref().map(|reason| format!("; not ready: {reason}"));
+        format!("{stop}; {disk}{}", not_ready.unwrap_or_default())
+    }
+
+    /// Returns why the running change cannot finish.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<&str> {
+        self.change.as_ref()?.obstacle.as_deref()
+    }
+
+    /// Returns the members of the installed layout that lack rows or cannot serve them.
+    pub fn lacking(&self) -> impl Iterator<Item = &RowsMember> {
+        self.members.iter().filter(|member| !member.is_joining && member.problem.is_some())
+    }
+
+    const fn serves(&self) -> bool {
+        matches!(self.health, RowsHealth::Healthy | RowsHealth::Degraded)
+    }
+}
+
+#[doc(hidden)]
+impl RowsMember {
+    /// Returns the member's part in the running change.
+    #[must_use]
+    pub const fn role(&self) -> &'static str {
+        match (self.is_joining, self.is_leaving) {
+            (true, _) => "joining",
+            (false, true) => "leaving",
+            (false, false) => "member",
+        }
+    }
+}
+
+/// A fault that a node reports as a problem.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    /// Whether requests can fail.
+    pub fails_requests: bool,
+    /// The cause, and what to do.
+    pub text: String,
+}
+
+/// Distinguishes faults from starts and restarts, which end by themselves.
+#[derive(Debug, Default)]
+pub struct FaultDetector {
+    /// When each of the present causes began. Members count separately, so that a rolling restart is no fault.
+    since: BTreeMap<Cause, Instant>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    Requests,
+    Change,
+    Disk(String),
+}
+
+impl FaultDetector {
+    /// Returns the fault, if one of its causes has lasted for `grace`.
+    pub fn observe(&mut self, status: &RowsStatus, grace: Duration, now: Instant) -> Option<Fault> {
+        let mut causes: Vec<Cause> = status.lacking().map(|member| Cause::Disk(member.disk.clone())).collect();
+        causes.extend(status.obstacle().map(|_| Cause::Change));
+        causes.extend((!status.serves()).then_some(Cause::Requests));
+        let known = std::mem::take(&mut self.since);
+        for cause in causes {
+            let since = known.get(&cause).copied().unwrap_or(now);
+            self.since.insert(cause, since);
+        }
+
+        let has_lasted = self.since.values().any(|since| now.saturating_duration_since(*since) >= grace);
+        let summary = (status.health != RowsHealth::Healthy).then(|| status.summary.clone());
+        let change = status.obstacle().map(|_| format!("a change cannot finish: {}", status.describe_change()));
+        let text = summary.into_iter().chain(change).collect::<Vec<_>>().join(". Also, ");
+        has_lasted.then_some(Fault { fails_requests: !status.serves(), text })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::rows::decisions::status::RowsChange;
+    use crate::rows::decisions::survey::Survey;
+
+    const GRACE: Duration = Duration::from_secs(60);
+
+    fn healthy() -> RowsStatus {
+        RowsStatus { health: RowsHealth::Healthy, ..RowsStatus::of("ring", "profiles", &Survey::default()) }
+    }
+
+    fn without(id: &str) -> RowsStatus {
+        let member = RowsMember {
+            id: id.to_owned(),
+            zone: String::new(),
+            disk: id.to_owned(),
+            is_joining: false,
+            is_leaving: false,
+            problem: Some("it is catching up".to_owned()),
+            may_stop: true,
+        };
+        RowsStatus { health: RowsHealth::Degraded, members: vec![member], ..healthy() }
+    }
+
+    fn changing(obstacle: Option<&str>) -> RowsStatus {
+        let change = RowsChange {
+            description: "d joins".to_owned(),
+            rows_copied: 1,
+            rows_left: Some(7),
+            waits_for: vec!["d".to_owned()],
+            obstacle: obstacle.map(str::to_owned),
+        };
+        RowsStatus { change: Some(change), ..healthy() }
+    }
+
+    /// Returns the fault after the last status. The statuses are half a grace period apart.
+    fn fault_after(statuses: &[RowsStatus]) -> Option<Fault> {
+        let mut detector = FaultDetector::default();
+        let mut now = Instant::now();
+        let mut fault = None;
+        for status in statuses {
+            fault = detector.observe(status, GRACE, now);
+            now += GRACE / 2;
+        }
+        fault
+    }
+
+    #[test]
+    fn a_rolling_restart_is_no_fault_but_a_member_that_stays_behind_is() {
+        assert_eq!(fault_after(&["a", "a", "b", "b", "c", "c"].map(without)), None);
+        assert!(!fault_after(&["a", "a", "a"].map(without)).unwrap().fails_requests);
+    }
+
+    #[test]
+    fn a_long_change_is_a_fault_only_with_an_obstacle() {
+        assert_eq!(fault_after(&[None; 3].map(changing)), None);
+        assert!(changing(None).is_fine());
+
+        let blocked = [Some("d: its store fails"); 3].map(changing);
+        let text = "a change cannot finish: d joins; 1 row copied, at most 7 left; waits for d; blocked by d: its store \
+                    fails";
+        assert_eq!(fault_after(&blocked), Some(Fault { fails_requests: false, text: text.to_owned() }));
+        assert!(!blocked[0].is_fine());
+    }
+
+    #[test]
+    fn a_state_that_stays_unknown_is_a_fault() {
+        let unknown = RowsStatus::of("ring", "profiles", &Survey::default());
+        assert!(!unknown.is_fine());
+        assert!(fault_after(&[unknown.clone(), unknown.clone(), unknown]).unwrap().fails_requests);
+    }
+}
