@@ -1,4 +1,4 @@
-//! The tutorial shows exactly the package `examples/wordcount`, and the guide to replicated data shows functions of
+//! The tutorial shows exactly the package `examples/wordcount`, and the guide to replicated data shows tests of
 //! `examples/ingester`. Both packages are compiled and tested with the workspace.
 
 use std::fs;
@@ -29,14 +29,12 @@ fn the_tutorial_shows_the_dependencies_of_its_example() {
 }
 
 #[test]
-fn the_guide_to_replicated_data_shows_the_functions_of_its_example() {
-    let unindented = |text: &str| text.lines().map(str::trim_start).collect::<Vec<_>>().join("\n");
-    let read = |name| fs::read_to_string(root().join("examples/ingester/src").join(name)).unwrap();
-    let source = unindented(&["replication.rs", "actor.rs"].map(read).concat());
-    let mut functions = blocks("replication.md", "rust");
-    functions.retain(|block| block.lines().next().unwrap().contains("fn "));
-    assert!(functions.len() >= 6, "{functions:?}");
-    for function in functions {
-        assert!(source.contains(&unindented(&function)), "the example no longer has:\n{function}");
+fn the_guide_to_replicated_data_shows_tested_code() {
+    let source = fs::read_to_string(root().join("examples/ingester/tests/store/profiles.rs")).unwrap();
+    let source = source.replace("pub(crate) ", "");
+    let shown = blocks("replication.md", "rust");
+    assert!(shown.len() >= 6, "{shown:?}");
+    for item in shown.iter().flat_map(|block| block.split("\n\n")) {
+        assert!(source.contains(item), "the tests no longer have:\n{item}");
     }
 }
