@@ -7,5 +7,6 @@ mod identity;
 mod keys;
 mod lifetime;
 mod replica;
+mod rows;
 mod sockets;
 mod unreachable;

@@ -4,19 +4,8 @@ use std::time::Duration;
 
 use annulus::sharding::MessageErrorKind::*;
 use annulus::testing::{Cluster, MemoryBackend};
-use annulus_testkit::page;
 
-use super::replica::{ACTOR, AskId as _, Do, Fleet, Push, SECOND, builder, failure, instance};
-
-/// Returns the sum of a node's series for the actor that have this name and contain `label`, if there are any.
-fn metric(cluster: &Cluster, number: usize, name: &str, label: &str) -> Option<f64> {
-    let (_, metrics) = cluster.run(page(cluster.node(number), "/metrics"));
-    let prefix = format!("annulus_instance_{name}{{");
-    let actor = format!("actor=\"{ACTOR}\"");
-    let series = metrics.lines().filter(|line| line.starts_with(&prefix) && line.contains(&actor));
-    let values = series.filter(|line| line.contains(label)).map(|line| line.rsplit(' ').next().unwrap());
-    values.map(|value| value.parse::<f64>().unwrap()).reduce(|sum, value| sum + value)
-}
+use super::replica::{AskId as _, Do, Fleet, Push, SECOND, builder, failure, instance, metric};
 
 #[test]
 fn an_ask_can_have_a_shorter_or_a_longer_deadline_than_the_default() {

@@ -12,6 +12,7 @@ use annulus::instances::{InstanceActorBuilder, InstanceActors, InstanceActorsBui
 use annulus::ring::{InstanceState, RingInstance};
 use annulus::sharding::{MessageError, MessageErrorKind, ShardMessage};
 use annulus::testing::{Cluster, ClusterBuilder, RING};
+use annulus_testkit::page;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
@@ -212,4 +213,14 @@ pub(super) fn failure<T: Debug>(
 pub(super) fn reports(cluster: &Cluster, number: usize) -> Vec<String> {
     let problems = cluster.node(number).problems().into_iter();
     problems.filter(|problem| problem.code == "instance_actor_failed").map(|problem| problem.text).collect()
+}
+
+/// Returns the sum of a node's series for the actor that have this name and contain `label`, if there are any.
+pub(super) fn metric(cluster: &Cluster, number: usize, name: &str, label: &str) -> Option<f64> {
+    let (_, metrics) = cluster.run(page(cluster.node(number), "/metrics"));
+    let prefix = format!("annulus_instance_{name}{{");
+    let actor = format!("actor=\"{ACTOR}\"");
+    let series = metrics.lines().filter(|line| line.starts_with(&prefix) && line.contains(&actor));
+    let values = series.filter(|line| line.contains(label)).map(|line| line.rsplit(' ').next().unwrap());
+    values.map(|value| value.parse::<f64>().unwrap()).reduce(|sum, value| sum + value)
 }
