@@ -154,7 +154,7 @@
 //! |---|---|
 //! | a first service, and the terms | `docs/tutorial.md`, `docs/concepts.md` |
 //! | messages, and state that moves with a shard | `docs/messages.md` |
-//! | replicated data, tenants and hand-overs | `docs/replication.md` |
+//! | replicated rows and tenants | `docs/replication.md` |
 //! | timers and failures of shards | `docs/reference/sharding.md` |
 //! | lease stores | `docs/reference/leases.md`, `kubernetes/README.md` |
 //! | values on disk, and backups | `docs/durability.md`, `docs/backup.md` |
@@ -245,7 +245,7 @@ pub mod ring {
     pub use annulus_core::ring::{
         Balance, Batch, CallError, Desc, Instance, InstanceState, KeyRange, LookupStrategy, MergeStrategy, Operation,
         Owner, Placement, Plan, PlanError, PlannedChange, PlannedInstance, Quorum, RangeMove, Replicas, ReplicationSet,
-        Rest, RingError, RingInstance, RingOptions, Shard, Shift, Snapshot, Transfer, key_hash,
+        Rest, RingError, RingInstance, RingOptions, Shard, Shift, Snapshot, key_hash,
     };
 
     /// Partition rings, in which keys belong to partitions and each partition has one or more owning instances.

@@ -63,7 +63,7 @@ pub(crate) struct Agent {
     #[arg(long, value_enum, default_value_t, value_name = "FORM")]
     log_format: LogFormat,
 
-    /// Keep new ring instances JOINING until this TCP port accepts connections. Use it when the agent is a sidecar,
+    /// Keep the ring instances JOINING until this TCP port accepts connections. Use it when the agent is a sidecar,
     /// with the port of your server.
     #[arg(long, env = "ANNULUS_WAIT_FOR_PORT", hide_env_values = true, value_name = "HOST:PORT")]
     #[arg(value_parser = crate::address::host_port)]

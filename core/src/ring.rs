@@ -81,7 +81,6 @@ pub use lookup::reference::{Proxy, SnapshotRef};
 pub use lookup::replication::{RingError, Strategy};
 pub use lookup::ring_instance::RingInstance;
 pub use lookup::snapshot::{Availability, Heartbeat, InstanceCounts, Owner, Replicas, ReplicationSet, Shard, Snapshot};
-pub use lookup::transfers::{Transfer, TransferPlan};
 pub use merge::dskit::merge_dskit;
 pub use merge::rules::{MergeStrategy, RingRules};
 pub use parity::{Differences, RingParity};

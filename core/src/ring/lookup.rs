@@ -11,4 +11,3 @@ pub(super) mod ring_instance;
 pub(super) mod shuffle;
 pub mod snapshot;
 pub(super) mod topology;
-pub mod transfers;

@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::backoff::Backoff;
-use annulus_core::ring::TransferPlan;
 use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 pub use self::call::{HandOver, HandOverReason};
 use self::own_state::{wait_until_listed, wait_until_unrouted};
-use super::instance_options::{InstanceOptions, ShardSizes};
+use super::instance_options::InstanceOptions;
 use super::reports;
 use super::shared::HeartbeatShared;
 
@@ -26,7 +25,6 @@ pub(crate) type HandOverCallback = Arc<dyn Fn(HandOver) -> BoxFuture<'static, Re
 /// A ring's callback, and its progress.
 pub(crate) struct HandOvers {
     callback: HandOverCallback,
-    shard_sizes: Option<ShardSizes>,
     /// Aborts the hand-over of the current join or leave.
     running: Mutex<Option<AbortHandle>>,
     /// The last error since the current join or leave began.
@@ -40,7 +38,6 @@ impl HandOvers {
     pub(crate) fn of(options: &InstanceOptions, ring: &str) -> Option<Self> {
         Some(Self {
             callback: options.hand_overs.get(ring)?.clone(),
-            shard_sizes: options.shard_sizes.clone(),
             running: Mutex::default(),
             last_error: Mutex::default(),
             unfinished: Mutex::default(),
@@ -96,16 +93,11 @@ impl HandOvers {
 
     /// Calls the callback once, off the node's thread. Dropping the future cancels the call.
     async fn attempt(&self, shared: &HeartbeatShared, reason: HandOverReason) -> Result<(), String> {
-        let entry = shared.durable.lock().as_ref().map(|durable| durable.entry().clone()).unwrap_or_default();
-        let joins = matches!(reason, HandOverReason::Joining | HandOverReason::Returning);
-        let plan = if joins { TransferPlan::joining } else { TransferPlan::leaving };
         let call = HandOver {
             reason,
             ring: shared.ring.clone(),
             #[cfg(feature = "messages")]
             actors: shared.actors.clone(),
-            plan: plan(shared.view.snapshot.load_full(), &shared.config.id, &entry),
-            shard_sizes: self.shard_sizes.clone(),
         };
         let callback = self.callback.clone();
         let (mut sender, receiver) = oneshot::channel();

@@ -114,14 +114,6 @@ impl InstanceTable {
         groups.map(|group| group.iter().map(|(_, number)| *number).collect()).collect()
     }
 
-    /// Returns a table of only `members`, which must be in id order. They keep their numbers.
-    pub(crate) fn part(&self, members: &[u32]) -> Self {
-        let instances = members.iter().map(|number| self.at(*number).clone()).collect();
-        let mut places = vec![UNUSED; self.places.len()];
-        (0..).zip(members).for_each(|(place, number)| places[*number as usize] = place);
-        Self { instances, numbers: members.to_vec(), places }
-    }
-
     /// Returns an instance's rank for contested tokens. The smallest wins: non-LEAVING first, then the smallest id.
     pub(crate) fn rank(&self, number: u32) -> (bool, u32) {
         let place = self.places[number as usize];

@@ -40,7 +40,7 @@ impl KeyRange {
     }
 
     /// Extends this range by `next` if they are adjacent, and returns whether it did.
-    pub(super) fn join(&mut self, next: Self) -> bool {
+    fn join(&mut self, next: Self) -> bool {
         let adjoins = self.end.checked_add(1) == Some(next.start);
         if adjoins {
             self.end = next.end;
@@ -201,17 +201,12 @@ pub(crate) struct Segments<'a> {
 
 impl<'a> Segments<'a> {
     pub(crate) fn of(before: &'a Snapshot, after: &'a Snapshot, op: Operation) -> Self {
-        Self::between(before.topology(), after.topology(), op)
-    }
-
-    /// Like `of`, for topologies, which may be those of shards.
-    pub(super) fn between(before: &'a Topology, after: &'a Topology, op: Operation) -> Self {
-        let rings = [before, after];
+        let rings = [before.topology(), after.topology()];
         Self { rings, op, tokens: rings.map(|ring| ring.tokens_from(0).peekable()), start: Some(0), skips: false }
     }
 
     /// Skips the segments for which the two rings share the same index data.
-    pub(super) fn skipping_shared(self) -> Self {
+    fn skipping_shared(self) -> Self {
         Self { skips: true, ..self }
     }
 

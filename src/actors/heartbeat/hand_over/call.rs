@@ -5,9 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use annulus_core::ring::lifecycle::Lifecycle;
-use annulus_core::ring::{RingInstance, Transfer, TransferPlan};
 
-use crate::actors::heartbeat::instance_options::ShardSizes;
 #[cfg(feature = "messages")]
 use crate::actors::instances::{InstanceActorError, InstanceActors, OwnActors};
 
@@ -41,16 +39,12 @@ impl HandOverReason {
 }
 
 /// One call of the callback from [`NodeBuilder::try_hand_over`](crate::NodeBuilder::try_hand_over).
-///
-/// Collect the tenants of the [`sources`](Self::sources), and make the [`transfers`](Self::transfers) of each.
 #[derive(Clone)]
 pub struct HandOver {
     pub(super) reason: HandOverReason,
     pub(super) ring: String,
     #[cfg(feature = "messages")]
     pub(super) actors: Arc<OwnActors>,
-    pub(super) plan: TransferPlan,
-    pub(super) shard_sizes: Option<ShardSizes>,
 }
 
 impl HandOver {
@@ -71,30 +65,6 @@ impl HandOver {
     #[cfg(feature = "messages")]
     pub fn actors(&self, name: &str) -> Result<InstanceActors, InstanceActorError> {
         self.actors.get(name)
-    }
-
-    /// Returns the instances to ask for the names of their tenants.
-    ///
-    /// For an instance that sends, this is the instance itself. For one that fetches, these are the other instances of
-    /// the ring. Those that are unhealthy, or else those of its own zone, are left out, as long as the others know
-    /// every tenant that a quorum has stored.
-    #[must_use]
-    pub fn sources(&self) -> Vec<RingInstance> {
-        self.plan.sources()
-    }
-
-    /// Returns the copies that keep a tenant's data on its replicas in
-    /// [`tenant_shard`](crate::RingHandle::tenant_shard). There is at most one for each other instance.
-    ///
-    /// A service without tenants uses one name for all its data, here and in its lookups.
-    ///
-    /// A range can be listed for several instances, and again in later calls. The receiver must therefore merge the
-    /// data with its own, and never let an older row replace a newer one. It must refuse the data while its own instance
-    /// is LEAVING, so that the call fails and is repeated with another receiver.
-    #[must_use]
-    pub fn transfers(&self, tenant: &str) -> Vec<Transfer> {
-        let size = self.shard_sizes.as_ref().map_or(0, |size| size(&self.ring, tenant));
-        self.plan.transfers(tenant, size, false)
     }
 }
 

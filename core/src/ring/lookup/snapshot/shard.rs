@@ -10,7 +10,7 @@ use crate::ring::lookup::reference::SnapshotRef;
 use crate::ring::lookup::replication::{RingError, SelectedReplicas, Strategy};
 use crate::ring::lookup::ring_instance::RingInstance;
 use crate::ring::lookup::shuffle::{CachedShard, Request};
-use crate::ring::lookup::topology::{ShardRing, Topology};
+use crate::ring::lookup::topology::ShardRing;
 
 /// A subset of a ring's instances that divides all keys among itself. See [`Snapshot::shuffle_shard`]. It refers to its
 /// [`Snapshot`] and is cheap to clone.
@@ -176,15 +176,6 @@ impl Shard {
         match view.members {
             Some(_) => view.choose_with(key, op, Strategy::Quorum),
             None => self.snapshot.choose(key, op),
-        }
-    }
-
-    /// Builds the shard's tokens and the replicas of each key, regardless of health.
-    pub(in crate::ring) fn topology(&self) -> Topology {
-        let layout = &self.snapshot.layout;
-        match self.view().members {
-            Some(members) => Topology::build(&layout.table.part(members), &layout.options, None),
-            None => Topology::build(&layout.table, &layout.options, Some((&layout.topology, &layout.table))),
         }
     }
 
