@@ -8,4 +8,5 @@ mod malformed_requests;
 mod origins;
 mod pages;
 mod protected_values;
+mod rows;
 mod shards;

@@ -27,5 +27,6 @@ mod override_gates;
 mod readme;
 mod resolve;
 mod reused_address;
+mod rows;
 mod shards;
 mod subcommands;
