@@ -34,7 +34,9 @@ fn the_guide_to_replicated_data_shows_tested_code() {
     let source = source.replace("pub(crate) ", "");
     let shown = blocks("replication.md", "rust");
     assert!(shown.len() >= 6, "{shown:?}");
-    for item in shown.iter().flat_map(|block| block.split("\n\n")) {
+    // Blank lines separate the items, and the guide leaves out some bodies.
+    let shown = shown.join("\n").replace(" … }\n", "\n\n");
+    for item in shown.split("\n\n") {
         assert!(source.contains(item), "the tests no longer have:\n{item}");
     }
 }

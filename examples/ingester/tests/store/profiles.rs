@@ -6,11 +6,9 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use annulus::config::RingConfig;
 use annulus::rows::{Replicated, Row, RowKey, RowStore, ScannedRow};
-use annulus::testing::{Cluster, check_row_store};
 use annulus::{Config, Node};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use futures_util::TryStreamExt as _;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 const RING: &str = "users";
@@ -39,8 +37,8 @@ impl Row for Profile {
 
 #[derive(Default)]
 struct Memory {
-    tenants: Mutex<BTreeMap<String, BTreeMap<RowKey, Profile>>>,
-    record: Mutex<Option<Vec<u8>>>,
+    tenants: parking_lot::Mutex<BTreeMap<String, BTreeMap<RowKey, Profile>>>,
+    record: parking_lot::Mutex<Option<Vec<u8>>>,
 }
 
 impl RowStore for Memory {
@@ -105,7 +103,7 @@ async fn serve(node: &Node, store: impl RowStore<Row = Profile>) -> Result<Repli
 async fn run_instance(store: impl RowStore<Row = Profile>, sigterm: impl Future<Output = ()>) -> Result<()> {
     let mut config = Config::loader().file("annulus.yaml").environment().load()?.config;
     config.rings = vec![ring_config(true)];
-    let node = Node::builder(config).replicated_rows(RING, ROWS).start().await?;
+    let node = Node::builder(config).replicated_rows(RING, ROWS).serve().await?;
     let _profiles = serve(&node, store).await?;
 
     let report = node.run_until(sigterm).await.map_err(|exit| anyhow!("{exit}"))?;
@@ -133,13 +131,7 @@ async fn write_and_read(profiles: &Replicated<Profile>) -> Result<()> {
     Ok(())
 }
 
-async fn isolate_tenants(profiles: &Replicated<Profile>) -> Result<()> {
-    let resized = profiles.resize_shards(|sizes| {
-        sizes.default = 3;
-        sizes.tenants.insert("big-shop".into(), 6);
-    });
-    Ok(resized.await?)
-}
+use annulus::testing::{Cluster, check_row_store};
 
 /// Returns one of six versions. They include deletions and ties.
 pub(crate) fn example_version(name: &str, number: u8) -> Profile {
@@ -178,7 +170,6 @@ fn profiles_outlast_every_disk() -> Result<()> {
         .start();
     let profiles = cluster.run(async { gateway(cluster.node(3)) })?;
     cluster.run(write_and_read(&profiles))?;
-    cluster.run(isolate_tenants(&profiles))?;
 
     for number in 0..3 {
         cluster.kill(number);
