@@ -70,8 +70,9 @@
 //! - No guarantee covers a row after its [expiry](Row::expires_at).
 //! - A record that is restored from a backup, or cloned to another disk, voids the guarantees. Restore only the rows.
 //! - The ring's own lookups run ahead of the layout, so they do not show which instances have a row.
-//! - In gossip, give every instance seeds. One that has neither seeds nor a record cannot tell its fleet from a new
-//!   one until a peer contacts it.
+//! - In gossip, a node without a record is not ready until it has reached a seed, whatever `ready_without_seeds` is.
+//!   The exception is a node whose only seed is itself, or that has none. It cannot tell its fleet from a new one until
+//!   a peer contacts it, so give every instance the same seeds.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -244,8 +245,8 @@ impl<R: Row> ReplicatedBuilder<R> {
     ///
     /// # Errors
     /// Returns [`InstanceActorError`] if the rows are not [declared](crate::NodeBuilder::replicated_rows) or already
-    /// run, the replication factor is below 3, the ring needs a zone that the node lacks, or the port cannot be opened.
-    /// Also fails if the store does, or its record is damaged or belongs to another `node.id`.
+    /// run, the replication factor is below 3, or the port cannot be opened. Also fails if the store does, or if its
+    /// record is damaged or belongs to another `node.id`.
     ///
     /// # Panics
     /// Panics if called outside an actix system or a [`tokio::task::LocalSet`].

@@ -17,6 +17,7 @@ mod node;
 mod performance_page;
 mod repo;
 mod ring;
+mod rows;
 mod sharding;
 mod stores;
 mod tutorial;
