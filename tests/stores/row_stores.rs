@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use annulus::rows::{Row, RowKey, RowStore, ScannedRow, UnreadableRow};
 use annulus::testing::{ConformanceError, check_row_store};
-use annulus_core::rows::model::row::{Row, RowKey, RowStore, ScannedRow, UnreadableRow};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

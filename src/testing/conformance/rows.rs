@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use annulus_core::rows::model::encoding::{Entry, MAX_NAME, MAX_ROW};
 use annulus_core::rows::model::message::MAX_RECORD;
-use annulus_core::rows::model::row::{Row, RowKey, RowStore};
+use annulus_core::rows::model::row::{Row, RowKey, RowStore, ScannedRow};
 use futures_util::FutureExt as _;
 use futures_util::future::{LocalBoxFuture, try_join_all};
 use tokio::time::timeout;
@@ -18,6 +18,23 @@ use crate::stores::backend::panic_message;
 
 const VERSIONS: u8 = 6;
 const TENANT: &str = "tenant";
+
+const MERGE_LAWS: &str = "Versions merge to the same encoding in any order and with any repetition, or replicas never \
+    agree. Break ties by content, and use no `HashSet`. A version must not expire before those that it replaces.";
+const KEY_ORDER: &str = "`scan` returns up to `limit` rows in the order of their keys' unsigned bytes, from the first \
+    key that is not below `from`. It returns none only at the end. Otherwise reads and copies skip rows.";
+const TENANTS: &str = "Any text of up to 1,024 bytes names a tenant with rows of its own. `tenants` returns the names \
+    above `after` in the order of their bytes, and none only at the end. An omitted tenant's rows are never copied.";
+const MERGING: &str = "`merge` combines each row with the stored version by `Row::merge`, also if one call has several \
+    versions of a key. Otherwise a late copy replaces a newer write.";
+const RACES: &str = "Concurrent calls of `merge` lose no version. Read, merge and write a row in one transaction.";
+const REMOVAL: &str = "`remove` removes exactly the given keys of one tenant, and ignores absent keys. The tenant \
+    stays listed while it has rows, and a removed key can be written again.";
+const REOPENING: &str = "A store that is opened again has every row that `merge` has acknowledged.";
+const RECORD: &str = "`load_record` returns exactly the last saved bytes, even megabytes, and also after a reopening. \
+    A new store has no record, or an empty disk would count as a replica. The record is not a row.";
+const UNREADABLE_ROWS: &str = "`scan` returns an `UnreadableRow` in place of a row that cannot be decoded, and `merge` \
+    replaces that row. Otherwise it looks absent, or blocks the rows after it.";
 
 /// Checks a [`RowStore`] and its [`Row`] against the rules that Annulus relies on.
 ///
@@ -60,9 +77,6 @@ pub async fn check_row_store<S: RowStore>(
     if violations.is_empty() { Ok(()) } else { Err(ConformanceError { violations }) }
 }
 
-const MERGE_LAWS: &str = "Versions merge to the same encoding in any order and with any repetition, or replicas never \
-    agree. Break ties by content, and use no `HashSet`. A version must not expire before those that it replaces.";
-
 fn merge_laws<R: Row>(row: impl Fn(&str, u8) -> R) -> Checked {
     let version = |number| row("row", number);
     let merged = |mut first: R, second: R| {
@@ -71,11 +85,8 @@ fn merge_laws<R: Row>(row: impl Fn(&str, u8) -> R) -> Checked {
     };
     let same = |one: R, other: R, breach: String| require(digest(&one)? == digest(&other)?, breach);
     for a in 0..VERSIONS {
-        same(
-            encode(&version(a))?.decode_whole()?,
-            version(a),
-            format!("equal rows of version {a} encode differently"),
-        )?;
+        let copy = Entry::encode(&version(a), MAX_ROW).map_err(|row| row.reason)?.decode_whole()?;
+        same(copy, version(a), format!("equal rows of version {a} encode differently"))?;
         same(merged(version(a), version(a)), version(a), format!("version {a} changes when it merges with itself"))?;
         for b in 0..VERSIONS {
             let both = || merged(version(a), version(b));
@@ -92,9 +103,6 @@ fn merge_laws<R: Row>(row: impl Fn(&str, u8) -> R) -> Checked {
     Ok(())
 }
 
-const KEY_ORDER: &str = "`scan` returns up to `limit` rows in the order of their keys' unsigned bytes, from the first \
-    key that is not below `from`. It returns none only at the end. Otherwise reads and copies skip rows.";
-
 async fn key_order<S: RowStore>(mut subject: Subject<'_, S>) -> Checked {
     let names = ["a", "A", "a ", "a\0", "ab", "a\u{7f}", "aä", "a\u{ffff}", "a\u{10000}"].map(str::to_owned);
     let rows = names.into_iter().chain((0..300).map(|number| number.to_string()));
@@ -104,17 +112,14 @@ async fn key_order<S: RowStore>(mut subject: Subject<'_, S>) -> Checked {
     for key in written.keys().step_by(5).map(RowKey::as_bytes) {
         let prefixes = (0..=key.len()).map(|length| key[..length].to_vec());
         for from in prefixes.chain([[key, &[0x80]].concat(), vec![0xff; 5]]).map(RowKey::from_bytes) {
-            let page = subject.page(TENANT, &from, 1).await?;
-            let found = page.first().map(|row| &row.key);
-            let expected = written.range(&from..).next().map(|(key, _)| key);
+            let page = called("scan", subject.store.scan(TENANT, &from, 1).await)?;
+            let found = page.first().map(key_of);
+            let expected = written.range(&from..).next().map(|(key, _)| key.clone());
             require(found == expected, format!("`scan` from {from:?} returned {found:?} instead of {expected:?}"))?;
         }
     }
     Ok(())
 }
-
-const TENANTS: &str = "Any text of up to 1,024 bytes names a tenant with rows of its own. `tenants` returns the names \
-    above `after` in the order of their bytes, and none only at the end. An omitted tenant's rows are never copied.";
 
 async fn tenants<S: RowStore>(mut subject: Subject<'_, S>) -> Checked {
     let long = ["a", "b"].map(|end| "x".repeat(MAX_NAME - 1) + end);
@@ -127,9 +132,6 @@ async fn tenants<S: RowStore>(mut subject: Subject<'_, S>) -> Checked {
     subject.verify().await
 }
 
-const MERGING: &str = "`merge` combines each row with the stored version by `Row::merge`, also if one call has several \
-    versions of a key. Otherwise a late copy replaces a newer write.";
-
 async fn merging<S: RowStore>(mut subject: Subject<'_, S>) -> Checked {
     let pairs = || (0..VERSIONS).flat_map(|a| (0..VERSIONS).map(move |b| [a, b]));
     for turn in 0..2 {
@@ -138,8 +140,6 @@ async fn merging<S: RowStore>(mut subject: Subject<'_, S>) -> Checked {
     subject.merge(TENANT, pairs().flat_map(|pair| pair.map(|version| (format!("together {pair:?}"), version)))).await?;
     subject.verify().await
 }
-
-const RACES: &str = "Concurrent calls of `merge` lose no version. Read, merge and write a row in one transaction.";
 
 async fn races<S: RowStore>(mut subject: Subject<'_, S>) -> Checked {
     for round in 0..PARALLEL_ROUNDS {
@@ -157,23 +157,20 @@ async fn races<S: RowStore>(mut subject: Subject<'_, S>) -> Checked {
     subject.verify().await
 }
 
-const REMOVAL: &str = "`remove` removes exactly the given keys of one tenant, and ignores absent keys. The tenant \
-    stays listed while it has rows, and a removed key can be written again.";
-
 async fn removal<S: RowStore>(mut subject: Subject<'_, S>) -> Checked {
     for tenant in ["a", "ab", "b", TENANT] {
         subject.merge(tenant, (0..30).map(|number| (number.to_string(), VERSIONS - 1))).await?;
     }
     let keys: Vec<RowKey> = subject.written[TENANT].keys().cloned().collect();
     let prefix = RowKey::from_bytes(keys[20].as_bytes().split_last().map_or(&[][..], |(_, prefix)| prefix));
-    subject.remove("a", [&keys[..10], &keys[25..26], &[prefix]].concat()).await?;
-    subject.remove("b", keys).await?;
+    for (tenant, keys) in [("a", [&keys[..10], &keys[25..26], &[prefix]].concat()), ("b", keys)] {
+        subject.written.entry(tenant.to_owned()).or_default().retain(|key, _| !keys.contains(key));
+        called("remove", subject.store.remove(tenant, keys).await)?;
+    }
     subject.verify().await?;
     subject.merge("b", [("0".to_owned(), 0)]).await?;
     subject.verify().await
 }
-
-const REOPENING: &str = "A store that is opened again has every row that `merge` has acknowledged.";
 
 async fn reopening<'a, S: RowStore>(open: &impl AsyncFn(&str) -> Subject<'a, S>) -> Checked {
     let mut written = BTreeMap::new();
@@ -187,9 +184,6 @@ async fn reopening<'a, S: RowStore>(open: &impl AsyncFn(&str) -> Subject<'a, S>)
     }
     Subject { written, ..open("reopening").await }.verify().await
 }
-
-const RECORD: &str = "`load_record` returns exactly the last saved bytes, even megabytes, and also after a reopening. \
-    A new store has no record, or an empty disk would count as a replica. The record is not a row.";
 
 async fn record<'a, S: RowStore>(open: &impl AsyncFn(&str) -> Subject<'a, S>) -> Checked {
     let expect = async |store: &S, expected: Option<&[u8]>, when: &str| {
@@ -210,9 +204,6 @@ async fn record<'a, S: RowStore>(open: &impl AsyncFn(&str) -> Subject<'a, S>) ->
     }
     expect(&open("no_record").await.store, None, "in a new store").await
 }
-
-const UNREADABLE_ROWS: &str = "`scan` returns an `UnreadableRow` in place of a row that cannot be decoded, and `merge` \
-    replaces that row. Otherwise it looks absent, or blocks the rows after it.";
 
 async fn unreadable_rows<'a, S: RowStore>(
     open: &impl AsyncFn(&str) -> Subject<'a, S>,
@@ -240,12 +231,6 @@ struct Subject<'a, S: RowStore> {
     written: BTreeMap<String, BTreeMap<RowKey, Option<S::Row>>>,
 }
 
-struct Found {
-    key: RowKey,
-    /// `None` if the row is unreadable.
-    digest: Option<u64>,
-}
-
 impl<S: RowStore> Subject<'_, S> {
     /// Adds a version to the expected rows, and returns it.
     fn expect(&mut self, tenant: &str, name: &str, version: u8) -> S::Row {
@@ -260,21 +245,6 @@ impl<S: RowStore> Subject<'_, S> {
     async fn merge(&mut self, tenant: &str, versions: impl IntoIterator<Item = (String, u8)>) -> Checked {
         let rows = versions.into_iter().map(|(name, version)| self.expect(tenant, &name, version)).collect();
         called("merge", self.store.merge(tenant, rows).await)
-    }
-
-    async fn remove(&mut self, tenant: &str, keys: Vec<RowKey>) -> Checked {
-        self.written.entry(tenant.to_owned()).or_default().retain(|key, _| !keys.contains(key));
-        called("remove", self.store.remove(tenant, keys).await)
-    }
-
-    async fn page(&self, tenant: &str, from: &RowKey, limit: usize) -> Checked<Vec<Found>> {
-        let page = called("scan", self.store.scan(tenant, from, limit).await)?;
-        require(page.len() <= limit, format!("`scan` returned {} rows for a limit of {limit}", page.len()))?;
-        let found = page.into_iter().map(|row| match row {
-            Ok(row) => Ok(Found { key: row.key(), digest: Some(digest(&row)?) }),
-            Err(unreadable) => Ok(Found { key: unreadable.key, digest: None }),
-        });
-        found.collect()
     }
 
     /// Reads the whole store in pages of several sizes, and compares it with the written rows.
@@ -293,15 +263,17 @@ impl<S: RowStore> Subject<'_, S> {
         let mut expected = written.iter();
         let mut from = RowKey::default();
         loop {
-            let page = self.page(tenant, &from, limit).await?;
+            let page = called("scan", self.store.scan(tenant, &from, limit).await)?;
+            require(page.len() <= limit, format!("`scan` returned {} rows for a limit of {limit}", page.len()))?;
             if page.is_empty() {
                 return expected.next().map_or(Ok(()), |(key, _)| Err(format!("`scan` ended before {key:?}")));
             }
-            for found in page {
-                let (key, row) = expected.next().ok_or_else(|| format!("`scan` returned an extra {:?}", found.key))?;
-                require(found.key == *key, format!("`scan` returned {:?} instead of {key:?}", found.key))?;
-                let state = if found.digest.is_some() { "the wrong content" } else { "an `UnreadableRow`" };
-                let is_equal = found.digest == row.as_ref().map(digest).transpose()?;
+            for scanned in page {
+                let found = key_of(&scanned);
+                let (key, row) = expected.next().ok_or_else(|| format!("`scan` returned an extra {found:?}"))?;
+                require(found == *key, format!("`scan` returned {found:?} instead of {key:?}"))?;
+                let state = if scanned.is_ok() { "the wrong content" } else { "an `UnreadableRow`" };
+                let is_equal = scanned.as_ref().ok().map(digest).transpose()? == row.as_ref().map(digest).transpose()?;
                 require(is_equal, format!("`scan` returned {state} for {key:?}"))?;
                 from = RowKey::from_bytes([key.as_bytes(), &[0]].concat());
             }
@@ -327,13 +299,13 @@ impl<S: RowStore> Subject<'_, S> {
     }
 }
 
-fn encode(row: &impl Row) -> Checked<Entry> {
-    Entry::encode(row, MAX_ROW).map_err(|row| format!("row {} is invalid: {}", row.key, row.reason))
+fn key_of<R: Row>(scanned: &ScannedRow<R>) -> RowKey {
+    scanned.as_ref().map_or_else(|unreadable| unreadable.key.clone(), R::key)
 }
 
 /// Returns the digest by which replicas compare a row.
 fn digest(row: &impl Row) -> Checked<u64> {
-    Ok(encode(row)?.digest(TENANT, 0))
+    Ok(Entry::encode(row, MAX_ROW).map_err(|row| row.reason)?.digest(TENANT, 0))
 }
 
 fn called<T>(method: &str, result: Result<T, impl Display>) -> Checked<T> {
