@@ -273,7 +273,8 @@ impl<S: RowStore> Subject<'_, S> {
                 let (key, row) = expected.next().ok_or_else(|| format!("`scan` returned an extra {found:?}"))?;
                 require(found == *key, format!("`scan` returned {found:?} instead of {key:?}"))?;
                 let state = if scanned.is_ok() { "the wrong content" } else { "an `UnreadableRow`" };
-                let is_equal = scanned.as_ref().ok().map(digest).transpose()? == row.as_ref().map(digest).transpose()?;
+                let is_equal =
+                    scanned.as_ref().ok().map(digest).transpose()? == row.as_ref().map(digest).transpose()?;
                 require(is_equal, format!("`scan` returned {state} for {key:?}"))?;
                 from = RowKey::from_bytes([key.as_bytes(), &[0]].concat());
             }
