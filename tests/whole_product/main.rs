@@ -31,6 +31,7 @@ mod restarts;
 mod ring;
 mod rollbacks;
 mod rooms;
+mod rows;
 mod server;
 mod stories;
 mod tables;

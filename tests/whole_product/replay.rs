@@ -66,7 +66,7 @@ fn trace(seed: u64, root: &Path) -> Vec<String> {
 }
 
 #[derive(Default)]
-struct VirtualTime {
+pub(crate) struct VirtualTime {
     first_event: OnceLock<Instant>,
 }
 
