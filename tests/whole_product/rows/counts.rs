@@ -57,7 +57,7 @@ fn tenant_name(number: usize) -> String {
 
 fn put(fleet: &Fleet, tenant: usize, rows: &[TestRow]) {
     let gateway = fleet.world.service(GATEWAYS[0]).unwrap();
-    fleet.cluster().run(async { gateway.handle.tenant(&tenant_name(tenant)).put(rows).await }).unwrap();
+    fleet.cluster().run(async { gateway.handle.tenant(tenant_name(tenant)).put(rows).await }).unwrap();
 }
 
 /// Waits until the fleet is healthy, and has stopped reading its disks.
@@ -173,7 +173,7 @@ mod slow {
                     let number = updates.replace(updates.get() + 1);
                     let row =
                         TestRow::new(format!("row-{}", number * 7 % ROWS), gateway.node.now().unix.as_millis() as u64);
-                    gateway.handle.tenant(&tenant_name(number % TENANTS)).put(&[row]).await.unwrap();
+                    gateway.handle.tenant(tenant_name(number % TENANTS)).put(&[row]).await.unwrap();
                     tokio::time::sleep(SECOND / 100).await;
                 }
             }
