@@ -78,7 +78,8 @@ fn requests_and_responses_of_rows_may_exceed_the_limit_of_other_messages() {
 
     let read = cluster.run(gateway.tenant(TENANT).get(large.key())).unwrap();
     assert!(read.is_some_and(|row| row == large));
-    cluster.until("the read's repair", || disks[1].row(TENANT, &large.key()).is_some());
+    // This row fits into 1 MiB, but its request does not.
+    cluster.run(gateway.tenant(TENANT).put(&[TestRow::new("edge", 1).padded((1 << 20) - 40)])).unwrap();
     assert!(metric(&cluster, GATEWAY, "ask_duration_seconds_count", "").unwrap() > 0.0);
 }
 

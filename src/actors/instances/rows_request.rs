@@ -41,7 +41,6 @@ fn is_urgent(message: &dyn Any) -> bool {
     matches!(body, Some(Body::Probe { .. } | Body::Dismiss(_) | Body::Vote { .. }))
 }
 
-#[allow(dead_code)]
 impl InstanceActors {
     /// Sends a request of replicated rows once. The timeout begins with this call.
     pub(crate) fn send_rows(
