@@ -141,7 +141,7 @@ impl<R: Row> Replicated<R> {
     /// exists. The command is `annulus rows found`.
     ///
     /// Call this once, when the service is new or newly ported, and not at every start. Empty instances cannot tell a
-    /// new service from one whose disks are absent. Rows that the disks already have are kept. Nodes that listen only
+    /// new service from one whose disks are absent. Rows that the disks already have are kept. Empty instances that are
     /// on loopback or in a test cluster found the layout by themselves.
     ///
     /// # Errors

@@ -23,7 +23,7 @@ const HUNG_AFTER: Duration = Duration::from_secs(5);
 const REPORTED_FOR: Duration = Duration::from_secs(10);
 
 /// The number of unreadable rows that are remembered.
-const MAX_UNREADABLE: usize = 100;
+pub(super) const MAX_UNREADABLE: usize = 100;
 
 pub(super) struct Disk {
     host: Arc<dyn Host>,
@@ -97,6 +97,11 @@ impl Disk {
             );
         }
         Ok(tenants)
+    }
+
+    /// Returns `false` if the store has no rows.
+    pub(super) async fn has_rows(&self) -> Result<bool, Failure> {
+        Ok(!self.tenants("", 1).await?.is_empty() || !self.scan("", &RowKey::default(), 1).await?.is_empty())
     }
 
     pub(super) async fn load_record(&self) -> Result<Option<Vec<u8>>, Failure> {

@@ -11,7 +11,6 @@ use crate::rows::decisions::plan::wanted_layout;
 use crate::rows::decisions::status::{RowsHealth, RowsStatus};
 use crate::rows::decisions::survey::Survey;
 use crate::rows::decisions::upkeep::Standing;
-use crate::rows::model::row::RowKey;
 
 impl Rows {
     /// Returns why this node is not ready. An instance is ready when it has its rows, and a gateway when it knows the
@@ -103,7 +102,7 @@ impl Rows {
         let mut survey = wait.first().await;
         loop {
             let current = survey.map_err(|error| format!("its rows cannot move: {error}"))?;
-            let Some(record) = &current.record else { return may_delete_unfounded(replica).await };
+            let Some(record) = &current.record else { return may_delete_unfounded(replica) };
             if is_free(replica, &current) {
                 return Ok(());
             }
@@ -131,10 +130,8 @@ fn is_free(replica: &Replica, survey: &Survey) -> bool {
 }
 
 /// Checks that a disk without a record has no rows, and has not voted for a founding.
-async fn may_delete_unfounded(replica: &Replica) -> Result<(), String> {
-    let tenants = replica.disk.tenants("", 1).await.map_err(|failure| failure.to_string())?;
-    let rows = replica.disk.scan("", &RowKey::default(), 1).await.map_err(|failure| failure.to_string())?;
-    if !tenants.is_empty() || !rows.is_empty() {
+fn may_delete_unfounded(replica: &Replica) -> Result<(), String> {
+    if replica.state.lock().brings_rows {
         return Err("it has rows, and knows no layout".to_owned());
     }
     let saved = replica.saved();

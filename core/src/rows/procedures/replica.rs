@@ -37,6 +37,8 @@ pub(super) struct State {
     pub(super) upkeep: Upkeep,
     /// Why the last work at this step failed.
     pub(super) obstacle: Option<String>,
+    /// Whether the disk had rows before it knew a layout, as after a port or a restore, and the others may lack them.
+    pub(super) brings_rows: bool,
     pub(super) rows_copied: u64,
     pub(super) rows_removed: u64,
 }
@@ -45,7 +47,7 @@ impl Replica {
     pub(super) async fn open(host: Arc<dyn Host>, id: &str, store: Arc<dyn AnyStore>) -> Result<Arc<Self>, String> {
         const REMEDY: &str = "remove the record but not the rows, which makes this a new disk";
         let disk = Disk::new(host.clone(), store);
-        let unreadable = |reason| format!("the store's record cannot be read: {reason}. Restore it, or {REMEDY}");
+        let unreadable = |reason| format!("the store's record cannot be read: {reason}. You can {REMEDY}");
         let saved = match disk.load_record().await.map_err(|failure| failure.to_string())? {
             Some(bytes) => Saved::decode(&bytes).map_err(unreadable)?,
             None => Saved::new(id.to_owned(), DiskId(host.random())),
@@ -58,7 +60,9 @@ impl Replica {
         }
         // A loaded record is saved again too, because the previous process may have ended before its sync.
         disk.save_record(saved.encode()?).await.map_err(|failure| failure.to_string())?;
+        let brings_rows = saved.record.is_none() && disk.has_rows().await.map_err(|failure| failure.to_string())?;
         let state = State {
+            brings_rows,
             view: saved.record.clone().map(View::new).transpose().map_err(unreadable)?,
             upkeep: Upkeep::new(saved.record.as_ref()),
             saved: Arc::new(saved),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::Rows;
 use super::compare::PAGE_TIMEOUT;
+use super::disk::MAX_UNREADABLE;
 use super::exchange::id_of;
 use super::replica::Replica;
 use crate::rows::model::layout::DiskId;
@@ -53,10 +54,15 @@ impl Unreadable {
 impl Rows {
     /// Replaces this disk's unreadable rows with the versions of a majority. One source alone could be stale.
     pub(super) async fn restore_unreadable(self: &Arc<Self>, replica: &Replica) {
-        for at in replica.disk.unreadable_keys() {
+        let keys = replica.disk.unreadable_keys();
+        for at in &keys {
             // A row that cannot be restored stays in the report, and a failing disk reports itself.
-            let Ok(versions) = self.versions_of(&at, PAGE_TIMEOUT).await else { return };
+            let Ok(versions) = self.versions_of(at, PAGE_TIMEOUT).await else { return };
             let _ = replica.merge(&at.tenant, &versions).await;
+        }
+        // The disk may have had more than it remembers. A repair finds them.
+        if keys.len() == MAX_UNREADABLE && replica.disk.unreadable_keys().len() < MAX_UNREADABLE {
+            replica.state.lock().upkeep.repair.demand();
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Runs a replica's pulls, repairs and sweeps, one at a time.
 
+use std::mem::take;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,6 +69,9 @@ impl Rows {
             return true;
         }
         replica.state.lock().obstacle = None;
+        if record.installed.names(own) && take(&mut replica.state.lock().brings_rows) && record.is_open {
+            self.note_missed(view.targets().keys().copied());
+        }
         let upkeep = || replica.state.lock().upkeep.clone();
         let mut outcome = Ok(());
 

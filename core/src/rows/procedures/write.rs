@@ -105,7 +105,8 @@ impl Rows {
         }
     }
 
-    fn note_missed(&self, disks: impl Iterator<Item = DiskId>) {
+    /// Has the next survey tell these members to repair themselves.
+    pub(super) fn note_missed(&self, disks: impl Iterator<Item = DiskId>) {
         let mut caller = self.caller.lock();
         for disk in disks {
             if caller.missed.insert(disk) && caller.survey.responds(disk) {
