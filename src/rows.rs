@@ -158,8 +158,8 @@ impl<R: Row> Replicated<R> {
         self.set.rows.resize_shards(&change).await
     }
 
-    /// Gives up the rows that only these [disks](RowsMember::disk) had, and waits until other instances have taken their
-    /// places. The command is `annulus rows accept-loss`.
+    /// Gives up the rows that only these [disks](RowsMember::disk) had, and waits until other instances have taken
+    /// their places. The command is `annulus rows accept-loss`.
     ///
     /// Use it only if disks in several domains are lost for good. The guarantees then no longer cover earlier writes to
     /// the affected keys. A disk that returns anyway joins as a new one.
@@ -257,8 +257,8 @@ impl<R: Row> ReplicatedBuilder<R> {
 
     /// Returns a handle on a node that has no store. The node need not be an instance of the ring, and opens no port.
     ///
-    /// The gateway runs on the calling runtime, until the last handle is dropped or the node ends. Meanwhile the node is
-    /// ready only if it knows the layout, or that there is none.
+    /// The gateway runs on the calling runtime, until the last handle is dropped or the node ends. Meanwhile the node
+    /// is ready only if it knows the layout, or that there is none.
     ///
     /// # Errors
     /// Returns [`InstanceActorError`] if the replication factor is below 3, a setting is invalid or the node has ended.
@@ -322,7 +322,8 @@ impl<R: Row> Tenant<R> {
         self.stream(None)
     }
 
-    /// Like [`scan`](Self::scan), but returns only the rows of a [group](RowKey::in_group), in the order of their names.
+    /// Like [`scan`](Self::scan), but returns only the rows of a [group](RowKey::in_group), in the order of their
+    /// names.
     pub fn scan_group(&self, group: &str) -> impl Stream<Item = Result<R, RowsError>> + Send + Unpin + use<R> {
         self.stream(Some(group))
     }

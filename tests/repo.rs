@@ -36,7 +36,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("shared_map", &[]),
             ("text", &[]),
             ("wording", &[]),
-            ("test_support", &["sharding", "swim", "kv", "ring", "wire", "clock"]),
+            ("test_support", &["rows", "sharding", "swim", "kv", "ring", "wire", "clock"]),
             ("wire", &["clock"]),
             ("swim", &["wire", "clock", "hash"]),
             ("kv", &["wire", "clock"]),
@@ -300,6 +300,7 @@ fn the_actors_import_in_one_direction() {
 /// imports. An import through the module's re-exports fails too, because it would hide its layer.
 fn check_order(source: &str, module: &str, layers: &[&str]) -> usize {
     let root = annulus_testkit::root().join(source).join(module);
+    let parent = fs::read_to_string(root.with_extension("rs")).unwrap();
     let mut imports = 0;
     for (level, layer) in layers.iter().enumerate() {
         for file in files_of(&root, layer).into_iter().filter(|file| !file.ends_with("tests.rs")) {
@@ -311,7 +312,8 @@ fn check_order(source: &str, module: &str, layers: &[&str]) -> usize {
                 };
                 let Some(path) = ways_to_root.iter().find_map(|way| path.strip_prefix(way)) else { continue };
                 let folder = path.split("::").next().unwrap();
-                assert!(layers[..=level].contains(&folder), "{}: {line}", file.display());
+                let is_defined_in_parent = parent.contains(&format!("pub enum {} {{", folder.trim_end_matches(';')));
+                assert!(is_defined_in_parent || layers[..=level].contains(&folder), "{}: {line}", file.display());
                 imports += 1;
             }
         }

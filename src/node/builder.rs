@@ -254,8 +254,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Declares that this node's instance in `ring` has a store for the [replicated rows](crate::rows) `name`. A gateway
-    /// needs no declaration.
+    /// Declares that this node's instance in `ring` has a store for the [replicated rows](crate::rows) `name`. A
+    /// gateway needs no declaration.
     ///
     /// The instance does not register until the rows have [started](crate::rows::ReplicatedBuilder::start), so start
     /// them before you wait for [`Node::ready`].

@@ -70,7 +70,7 @@ fn only_hand_over_timeout_limits_a_slow_leave() {
 }
 
 #[test]
-fn a_leave_waits_for_the_running_calls_of_its_store() {
+fn a_leave_waits_for_the_running_calls_of_its_store_while_its_handles_still_work() {
     for does_return in [true, false] {
         let builder = central(3).configure(|_, config| config.rings[0].unregister_on_shutdown = false);
         let mut fleet = Fleet::filled(builder);
@@ -79,6 +79,7 @@ fn a_leave_waits_for_the_running_calls_of_its_store() {
         fleet.put(0, &[TestRow::new("alice", 1)]).unwrap();
         fleet.cluster.begin_leave(2);
         fleet.cluster.advance(10 * SECOND);
+        assert_eq!(fleet.get(2, "alice"), Ok(Some(TestRow::new("alice", 1))));
         if does_return {
             disk.set_state(DiskState::Working);
             assert_eq!(fleet.cluster.leave(2), CLEAN);

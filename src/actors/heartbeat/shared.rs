@@ -86,7 +86,8 @@ pub(crate) struct HeartbeatShared {
     pub(crate) durable: Arc<Mutex<Option<LifecycleDurable>>>,
     /// Whether the next shutdown removes the instance from the ring.
     pub(crate) unregisters: AtomicBool,
-    /// Whether the instance may have replicated rows, which keep it in the ring. Only a leave that moves them ends that.
+    /// Whether the instance may have replicated rows, which keep it in the ring. Only a leave that moves them ends
+    /// that.
     #[cfg(feature = "messages")]
     pub(crate) holds_rows: AtomicBool,
     /// The callback from `NodeBuilder::try_hand_over`, with its progress.

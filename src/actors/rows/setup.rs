@@ -71,10 +71,6 @@ impl Setup {
             let advice = "call NodeBuilder::replicated_rows, or use start_gateway";
             return Err(self.invalid("name", format!("is not declared for ring {ring:?}; {advice}")));
         }
-        if self.replication().has_zones && self.node.config.node.zone.is_empty() {
-            let reason = format!("is empty, but ring {ring:?} has zone_awareness_enabled; set this instance's zone");
-            return Err(self.invalid("node.zone", reason));
-        }
         let store = LentStore::new(store, Spawner::on(Handle::current()));
         let owner = store.owner.clone();
         Ok(Arc::new(Loader { setup: self, store: Arc::new(Typed(store)), owner, set: OnceLock::new() }))
