@@ -264,7 +264,7 @@ mod slow {
 
     #[test]
     fn memory_that_grows_with_the_rows_breaks_the_bound() {
-        let few = Data { counts_stores: true, ..FEW_ROWS };
-        assert_eq!(phases_that_grow(few, Data { rows_per_tenant: 10_000, ..few }), PHASES);
+        let few = Data { counts_stores: true, rows_per_tenant: 2000, ..FEW_ROWS };
+        assert_eq!(phases_that_grow(few, Data { rows_per_tenant: 20_000, ..few }), PHASES);
     }
 }

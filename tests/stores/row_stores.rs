@@ -201,33 +201,37 @@ async fn unreadable_rows_are_not_checked_without_a_way_to_damage_one() {
     check(Fault::SkipsUnreadableRows, false).await.unwrap();
 }
 
-#[tokio::test(start_paused = true)]
-async fn each_fault_breaks_its_rule_with_a_message_that_names_the_breach() {
-    for (fault, rule, observed) in [
-        (Fault::KeepsTheFirstOfATie, "merge_laws", "the order of versions 0 and 1 matters"),
-        (Fault::AddsVersions, "merge_laws", "version"),
-        (Fault::ExpiresEarly, "merge_laws", "version 0 expires earlier"),
-        (Fault::SignedBytes, "key_order", "instead of"),
-        (Fault::ExcludesFrom, "key_order", "`scan` from"),
-        (Fault::IgnoresTheLimit, "key_order", "rows for a limit of 1"),
-        (Fault::FoldsCase, "tenants", "in tenant \"A\""),
-        (Fault::TruncatesTenants, "tenants", "in tenant \"xxx"),
-        (Fault::SortsTenantsAsUtf16, "tenants", "omitted"),
-        (Fault::IncludesAfter, "tenants", "`tenants` after \"\""),
-        (Fault::Overwrites, "merging", "the wrong content"),
-        (Fault::ReadsBeforeWriting, "concurrent_merges", "the wrong content"),
-        (Fault::RemovesByPrefix, "removal", "in tenant \"a\""),
-        (Fault::RemovesFromAllTenants, "removal", "ended before"),
-        (Fault::ClearsWhenOpened, "reopening", "ended before"),
-        (Fault::TruncatesTheRecord, "record", "found 65535 bytes"),
-        (Fault::StartsWithAnEmptyRecord, "record", "in a new store"),
-        (Fault::SkipsUnreadableRows, "unreadable_rows", "`scan`"),
-        (Fault::KeepsUnreadableRows, "unreadable_rows", "an `UnreadableRow`"),
-        (Fault::Panics, "removal", "panicked: not implemented"),
-        (Fault::Hangs, "removal", "took more than"),
-    ] {
-        let error = check(fault, true).await.expect_err(&format!("{fault:?} passed"));
-        let is_named = error.violations.iter().any(|found| found.rule == rule && found.observed.contains(observed));
-        assert!(is_named, "{fault:?}: {error}");
+mod slow {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_fault_breaks_its_rule_with_a_message_that_names_the_breach() {
+        for (fault, rule, observed) in [
+            (Fault::KeepsTheFirstOfATie, "merge_laws", "the order of versions 0 and 1 matters"),
+            (Fault::AddsVersions, "merge_laws", "version"),
+            (Fault::ExpiresEarly, "merge_laws", "version 0 expires earlier"),
+            (Fault::SignedBytes, "key_order", "instead of"),
+            (Fault::ExcludesFrom, "key_order", "`scan` from"),
+            (Fault::IgnoresTheLimit, "key_order", "rows for a limit of 1"),
+            (Fault::FoldsCase, "tenants", "in tenant \"A\""),
+            (Fault::TruncatesTenants, "tenants", "in tenant \"xxx"),
+            (Fault::SortsTenantsAsUtf16, "tenants", "omitted"),
+            (Fault::IncludesAfter, "tenants", "`tenants` after \"\""),
+            (Fault::Overwrites, "merging", "the wrong content"),
+            (Fault::ReadsBeforeWriting, "concurrent_merges", "the wrong content"),
+            (Fault::RemovesByPrefix, "removal", "in tenant \"a\""),
+            (Fault::RemovesFromAllTenants, "removal", "ended before"),
+            (Fault::ClearsWhenOpened, "reopening", "ended before"),
+            (Fault::TruncatesTheRecord, "record", "found 65535 bytes"),
+            (Fault::StartsWithAnEmptyRecord, "record", "in a new store"),
+            (Fault::SkipsUnreadableRows, "unreadable_rows", "`scan`"),
+            (Fault::KeepsUnreadableRows, "unreadable_rows", "an `UnreadableRow`"),
+            (Fault::Panics, "removal", "panicked: not implemented"),
+            (Fault::Hangs, "removal", "took more than"),
+        ] {
+            let error = check(fault, true).await.expect_err(&format!("{fault:?} passed"));
+            let is_named = error.violations.iter().any(|found| found.rule == rule && found.observed.contains(observed));
+            assert!(is_named, "{fault:?}: {error}");
+        }
     }
 }
