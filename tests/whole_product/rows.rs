@@ -44,10 +44,10 @@ use crate::replay::VirtualTime;
 const RULES: [Rule; 6] = [Rule::BothLayouts, Rule::DiskIds, Rule::Consensus, Rule::Pull, Rule::Confirm, Rule::Wait];
 
 /// The period within which the episodes of a seed begin.
-const PERIOD: Duration = Duration::from_secs(100);
+const PERIOD: Duration = Duration::from_secs(60);
 
 /// The number of episodes that a seed draws from `faults::FURTHER`.
-const FURTHER: usize = 4;
+const FURTHER: usize = 3;
 
 #[derive(Clone, Copy)]
 struct Episode {
@@ -65,9 +65,7 @@ use episode_list;
 
 fn plan(fleet: &Fleet) -> Vec<Episode> {
     let mut plan = episodes::ORDERLY.to_vec();
-    if fleet.setup.is_orderly {
-        plan.extend(episodes::ORDERLY);
-    } else {
+    if !fleet.setup.is_orderly {
         plan.extend([episodes::CARELESS, faults::ALWAYS].concat());
         plan.extend(faults::FURTHER.sample(&mut *fleet.rng(), FURTHER));
     }

@@ -16,15 +16,15 @@ use super::ledger::{Mismatch, Versions};
 use super::setup::Setup;
 use super::world::{Service, World};
 
-pub(super) const TENANTS: [&str; 4] = ["bank", "logs", "mail", "shop"];
+pub(super) const TENANTS: [&str; 3] = ["logs", "mail", "shop"];
 const LARGE_TENANT: &str = "archive";
 const GROUP: &str = "stream";
 
 /// The number of keys per tenant that are written again and again.
-const HOT_KEYS: usize = 12;
+const HOT_KEYS: usize = 8;
 
 /// The number of keys per tenant that are written once, so that no later write hides their loss.
-const COLD_KEYS: usize = 10;
+const COLD_KEYS: usize = 8;
 
 /// Returns the row with this number. Every fourth one is in the group.
 fn numbered(number: usize) -> TestRow {

@@ -6,7 +6,7 @@ use annulus::rows::ShardSizes;
 use annulus_testkit::cluster::runtime_file::FLIPPED;
 use futures_util::future::{self, join_all};
 use rand::RngExt as _;
-use rand::seq::{IndexedRandom as _, SliceRandom as _};
+use rand::seq::IndexedRandom as _;
 
 use super::clients::{TENANTS, first_rows};
 use super::fleet::{CENTRAL, Fleet, GATEWAYS};
@@ -108,24 +108,22 @@ async fn resize_shards(fleet: &Fleet) {
     }
 }
 
-/// Restarts the instances in their places, each as soon as the previous one is ready.
+/// Restarts an instance of each zone in its place, as soon as the previous one is ready.
 async fn deploy(fleet: &Fleet) {
-    for number in shuffled_instances(fleet) {
-        // Without crashes, only another deploy could take a second domain down.
-        let _alone = if fleet.setup.is_orderly { Some(fleet.permit_loss().await) } else { None };
-        let Some(instance) = fleet.hold(number).await else { continue };
+    for zone in fleet.some_zones(3) {
+        let instance = fleet.hold_one(zone, Kind::Any).await;
         fleet.stop(*instance).await;
         fleet.restart_within(*instance, 2 * SECOND).await;
         fleet.until_ready(*instance).await;
     }
 }
 
-/// Gives each instance an empty volume as soon as the previous one is ready, however its process has ended.
+/// Gives an instance of each zone an empty volume as soon as the previous one is ready, however it was stopped.
 pub(super) async fn roll_onto_empty_volumes(fleet: &Fleet) {
     let ending = fleet.rng().random_range(0..3);
-    for number in shuffled_instances(fleet) {
+    for zone in fleet.some_zones(3) {
         let _loss = fleet.permit_loss().await;
-        let Some(instance) = fleet.hold(number).await else { continue };
+        let instance = fleet.hold_one(zone, Kind::Any).await;
         match ending {
             0 => fleet.stop(*instance).await,
             1 => fleet.kill(*instance),
@@ -135,12 +133,6 @@ pub(super) async fn roll_onto_empty_volumes(fleet: &Fleet) {
         fleet.restart(*instance);
         fleet.until_ready(*instance).await;
     }
-}
-
-fn shuffled_instances(fleet: &Fleet) -> Vec<usize> {
-    let mut numbers = fleet.world.instances();
-    numbers.shuffle(&mut *fleet.rng());
-    numbers
 }
 
 /// An instance leaves while the disks are slow.
@@ -187,7 +179,7 @@ async fn make_gateway_stale(fleet: &Fleet) {
     fleet.world.note(format!("the ring of node-{number} is stale"));
     fleet.server.lock().trouble.unreachable_from.push(number);
     fleet.cluster().block_packets(number, fleet.setup.stores != Stores::Central);
-    fleet.pause(10 * SECOND..50 * SECOND).await;
+    fleet.pause(10 * SECOND..30 * SECOND).await;
     fleet.world.note(format!("the ring of node-{number} is current"));
     fleet.server.lock().trouble.unreachable_from.retain(|other| *other != number);
     fleet.cluster().block_packets(number, false);

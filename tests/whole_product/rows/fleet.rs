@@ -32,7 +32,7 @@ use crate::{SECOND, replay};
 
 pub(super) const GATEWAYS: [usize; 2] = [0, 1];
 pub(super) const CENTRAL: &str = "central";
-pub(super) const NAME: &str = "rows";
+pub(super) const NAME: &str = "profiles";
 const GOSSIP_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
 
 /// The interval at which the episodes act.

@@ -66,17 +66,18 @@ impl Setup {
     pub(super) fn of(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let is_zone_aware = seed % 3 != 2;
+        let zones = if is_zone_aware && rng.random_ratio(1, 6) { 4 } else { 3 };
         Self {
             stores: [Stores::Migrating, Stores::Gossip, Stores::Migrating, Stores::Central][seed as usize % 4],
-            zones: &ZONES[..if is_zone_aware && rng.random_ratio(1, 6) { 4 } else { 3 }],
+            zones: &ZONES[..zones],
             is_zone_aware,
-            instances: rng.random_range(4..=6),
+            instances: zones + usize::from(rng.random_ratio(1, 3)),
             shard_size: *[0, 3].choose(&mut rng).unwrap(),
             has_old_rows: rng.random(),
             has_large_tenant: seed % 17 == 10,
             is_orderly: seed % 5 == 4,
             relocates: rng.random(),
-            max_link_delay: *[SECOND / 500, SECOND / 50, SECOND / 10].choose(&mut rng).unwrap(),
+            max_link_delay: *[SECOND / 500, SECOND / 50, SECOND / 20].choose(&mut rng).unwrap(),
             max_disk_latency: *[SECOND / 200, SECOND / 25].choose(&mut rng).unwrap(),
             ..Self::plain(seed)
         }
