@@ -32,6 +32,19 @@ fn a_clean_leave_has_moved_the_rows_and_the_last_instance_of_a_zone_stays_leavin
 }
 
 #[test]
+fn if_too_many_instances_leave_at_once_only_the_needed_one_gives_up_and_requests_succeed() {
+    for joiners in [0, 1] {
+        let mut fleet = Fleet::filled(central(5));
+        (0..3).for_each(|number| fleet.cluster.begin_leave(number));
+        fleet.cluster.advance(SECOND / 4);
+        (0..joiners).for_each(|_| _ = fleet.cluster.add());
+        let unclean = (0..3).filter(|number| !fleet.cluster.leave(*number).is_empty()).count();
+        assert_eq!(unclean, 1 - joiners);
+        assert_eq!(fleet.all(4), Fleet::data());
+    }
+}
+
+#[test]
 fn a_stop_moves_no_rows_unless_the_instance_unregisters() {
     let builder = central(4).configure(|_, config| config.rings[0].unregister_on_shutdown = false);
     let mut fleet = Fleet::filled(builder);

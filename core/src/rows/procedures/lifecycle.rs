@@ -11,6 +11,9 @@ use crate::rows::decisions::plan::wanted_layout;
 use crate::rows::decisions::status::{RowsHealth, RowsStatus};
 use crate::rows::decisions::survey::Survey;
 use crate::rows::decisions::upkeep::Standing;
+use crate::rows::model::layout::{DiskId, Member};
+use crate::rows::model::message::Wish;
+use crate::rows::model::record::Record;
 
 impl Rows {
     /// Returns why this node is not ready. An instance is ready when it has its rows, and a gateway when it knows the
@@ -109,7 +112,7 @@ impl Rows {
             if !record.is_open {
                 return Err("the founding has not finished".to_owned());
             }
-            if current.has_quorum() && wanted_layout(&current, record).names(replica.disk_id()) {
+            if current.has_quorum() && is_irreplaceable(replica.disk_id(), &current, record) {
                 return Err("no other instance can take its place".to_owned());
             }
             let dismissed = &replica.saved().dismissed;
@@ -119,6 +122,19 @@ impl Rows {
             survey = wait.next(current.obstacle()).await;
         }
     }
+}
+
+/// Returns whether a leaving member has no replacement, and no reason to wait.
+///
+/// While it is needed for the leave of others, it waits. If it stopped, the next layout would keep one of them in its
+/// place, which would stop too, until the installed layout had no quorum.
+fn is_irreplaceable(disk: DiskId, survey: &Survey, record: &Record) -> bool {
+    let wanted = wanted_layout(survey, record);
+    let is_departing = |member: &Member| survey.responds(member.disk) && !wanted.names(member.disk);
+    let is_full_stop = survey.reports.values().all(|report| matches!(report.wish, Wish::Leave { .. }));
+    let frees_others =
+        record.installed.members.values().any(is_departing) && wanted.has_quorum(|one| survey.works(one));
+    wanted.names(disk) && (is_full_stop || !frees_others)
 }
 
 fn is_free(replica: &Replica, survey: &Survey) -> bool {
