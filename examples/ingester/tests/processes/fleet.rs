@@ -69,9 +69,11 @@ impl Fleet {
         fleet
     }
 
-    /// Starts the first processes, and gives them load once they have founded their layout.
+    /// Starts the first processes, founds their layout, and gives them load.
     pub(crate) async fn start(&mut self) {
         self.spawn(&FIRST);
+        let path = "annulus/api/v1/rings/ingester/rows/lines/found";
+        self.until("it is founded", async || self.clients.call(QUERIER, Method::POST, path, Value::Null).await).await;
         self.wait_for(QUERIER, "logs/nobody", |_: &Value| true).await;
         self.admit(&FIRST).await;
     }
