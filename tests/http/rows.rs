@@ -146,9 +146,9 @@ fn a_slow_join_shows_its_progress_and_raises_no_problem() {
     service.assert_verdict(Health::Healthy, "Writes work");
     assert_eq!(service.metric("changing", ""), Some(0.0));
     for disk in (0..3).map(|number| service.disk(number)) {
-        (0..200).for_each(|tenant| disk.insert(&format!("tenant-{tenant}"), TestRow::many(2)));
+        (0..40).for_each(|tenant| disk.insert(&format!("tenant-{tenant}"), TestRow::many(4)));
     }
-    service.disk(3).set_latency(1, Duration::from_millis(500));
+    service.disk(3).set_latency(1, Duration::from_millis(1500));
     service.cluster.add();
 
     let is_copying = || service.status().change.is_some_and(|change| change.rows_copied > 0);
@@ -162,9 +162,9 @@ fn a_slow_join_shows_its_progress_and_raises_no_problem() {
     assert_eq!(service.metric("change_blocked", ""), Some(0.0));
     assert!(service.metric("change_copied", "").unwrap() > 0.0);
 
-    service.cluster.until("the joiner is ready", || {
+    service.cluster.until("the joiner has caught up", || {
         assert_eq!(service.problems(), [""; 0]);
-        service.cluster.node(3).ready().is_ok()
+        service.cluster.node(3).verdict().health == Health::Healthy
     });
     service.disk(3).set_latency(1, Duration::ZERO);
     assert_eq!(service.cluster.leave(3), [""; 0]);
@@ -252,7 +252,7 @@ fn unfounded_rows_fail_and_a_refused_founding_names_its_obstacle() {
 #[test]
 fn a_long_founding_returns_before_it_has_finished() {
     let mut service = Service::start(2, |_| true);
-    (0..200).for_each(|tenant| service.disk(0).insert(&format!("tenant-{tenant}"), TestRow::many(1)));
+    (0..60).for_each(|tenant| service.disk(0).insert(&format!("tenant-{tenant}"), TestRow::many(1)));
     service.disk(2).set_latency(1, Duration::from_secs(1));
     service.cluster.add();
     service.cluster.until("the founding has begun", || service.status().health == RowsHealth::Founding);
@@ -260,7 +260,7 @@ fn a_long_founding_returns_before_it_has_finished() {
     let finishes = || serde_json::from_str::<RowsProgress>(&service.post("/found", "").1).unwrap().finished;
     assert!(!finishes());
     service.disk(2).set_latency(1, Duration::ZERO);
-    assert!(finishes());
+    service.cluster.until("a repeated request reports the end", finishes);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use annulus::stores::memory::Memory;
 use annulus::{Config, Node};
 use annulus_testkit::child_process::clean_command;
 use annulus_testkit::rows::{MemoryDisk, TestRow};
-use annulus_testkit::wait_until;
+use annulus_testkit::{PortLease, wait_until};
 use tokio::task::{LocalSet, spawn_blocking};
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -22,7 +22,9 @@ async fn start(id: &str, memory: &Memory, has_rows: bool) -> (Node, String) {
         ring.min_ready_duration = Duration::ZERO;
         ring.unregister_on_shutdown = false;
     });
-    let config = Config::builder(id).store(StoreKind::InMemory).address("127.0.0.1:1").http_listen("127.0.0.1:0");
+    let port = PortLease::new(1);
+    let address = format!("127.0.0.1:{}", port.ports()[0]);
+    let config = Config::builder(id).store(StoreKind::InMemory).address(&address).http_listen("127.0.0.1:0");
     let config = config.ring_with(ring).build().unwrap();
     let server = Server::from_config(&config.http).await.unwrap().unwrap();
     let builder = Node::builder(config).http_by_host().memory_store(memory.clone());
@@ -30,6 +32,7 @@ async fn start(id: &str, memory: &Memory, has_rows: bool) -> (Node, String) {
     let node = builder.start().await.unwrap();
     let url = format!("http://{}", server.local_addr());
     tokio::spawn(server.run(node.clone(), std::future::pending()));
+    port.release();
     if has_rows {
         let rows = Replicated::<TestRow>::builder(&node.ring("ingester").unwrap(), "profiles");
         rows.allow_unauthenticated().start(MemoryDisk::new()).await.unwrap();

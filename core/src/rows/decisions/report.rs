@@ -80,11 +80,11 @@ pub struct Fault {
     pub text: String,
 }
 
-/// Distinguishes faults from starts and restarts, which end by themselves.
+/// Distinguishes faults from joins, starts and restarts, which end by themselves.
 #[derive(Debug, Default)]
 pub struct FaultDetector {
-    /// When each of the present causes began. Members count separately, so that a rolling restart is no fault.
-    since: BTreeMap<Cause, Instant>,
+    /// The present causes. Members count separately, so that a rolling restart is no fault.
+    causes: BTreeMap<Cause, Onset>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,19 +94,33 @@ enum Cause {
     Disk(String),
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Onset {
+    since: Instant,
+    /// Stays set while the cause lasts, so that a disk which fails now and then is reported once.
+    is_fault: bool,
+}
+
 impl FaultDetector {
-    /// Returns the fault, if one of its causes has lasted for `grace`.
+    /// Returns the fault, if one of its causes has lasted for `grace`. Catching up may take any time.
     pub fn observe(&mut self, status: &RowsStatus, grace: Duration, now: Instant) -> Option<Fault> {
-        let mut causes: Vec<Cause> = status.lacking().map(|member| Cause::Disk(member.disk.clone())).collect();
-        causes.extend(status.obstacle().map(|_| Cause::Change));
-        causes.extend((!status.serves()).then_some(Cause::Requests));
-        let known = std::mem::take(&mut self.since);
-        for cause in causes {
-            let since = known.get(&cause).copied().unwrap_or(now);
-            self.since.insert(cause, since);
+        let known = std::mem::take(&mut self.causes);
+        let mut note = |cause: Cause, is_advancing: bool| {
+            let mut onset = known.get(&cause).copied().unwrap_or(Onset { since: now, is_fault: false });
+            onset.is_fault |= !is_advancing && now.saturating_duration_since(onset.since) >= grace;
+            self.causes.insert(cause, onset);
+        };
+        for member in status.lacking() {
+            note(Cause::Disk(member.disk.clone()), member.is_catching_up);
+        }
+        if status.obstacle().is_some() {
+            note(Cause::Change, false);
+        }
+        if !status.serves() {
+            note(Cause::Requests, false);
         }
 
-        let has_lasted = self.since.values().any(|since| now.saturating_duration_since(*since) >= grace);
+        let has_lasted = self.causes.values().any(|onset| onset.is_fault);
         let summary = (status.health != RowsHealth::Healthy).then(|| status.summary.clone());
         let change = status.obstacle().map(|_| format!("a change cannot finish: {}", status.describe_change()));
         let text = summary.into_iter().chain(change).collect::<Vec<_>>().join(". Also, ");
@@ -135,7 +149,8 @@ mod tests {
             disk: id.to_owned(),
             is_joining: false,
             is_leaving: false,
-            problem: Some("it is catching up".to_owned()),
+            problem: Some("it does not respond".to_owned()),
+            is_catching_up: false,
             may_stop: true,
         };
         RowsStatus { health: RowsHealth::Degraded, members: vec![member], ..healthy() }
@@ -168,6 +183,14 @@ mod tests {
     fn a_rolling_restart_is_no_fault_but_a_member_that_stays_behind_is() {
         assert_eq!(fault_after(&["a", "a", "b", "b", "c", "c"].map(without)), None);
         assert!(!fault_after(&["a", "a", "a"].map(without)).unwrap().fails_requests);
+    }
+
+    #[test]
+    fn catching_up_is_no_fault_but_does_not_end_one() {
+        let mut catching_up = without("a");
+        catching_up.members[0].is_catching_up = true;
+        assert_eq!(fault_after(&[without("a"), catching_up.clone(), catching_up.clone()]), None);
+        assert!(fault_after(&[without("a"), catching_up.clone(), without("a"), catching_up]).is_some());
     }
 
     #[test]

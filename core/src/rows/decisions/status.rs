@@ -10,6 +10,9 @@ use crate::rows::model::message::Failure;
 use crate::rows::model::record::Record;
 use crate::wording::list;
 
+/// The problem of a member that is comparing its rows, and has met no obstacle.
+const CATCHING_UP: &str = "it is catching up";
+
 /// The verdict on a set of rows. Displays in lower case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::VariantArray)]
 #[serde(rename_all = "snake_case")]
@@ -94,6 +97,8 @@ pub struct RowsMember {
     pub is_leaving: bool,
     /// Why it lacks rows or cannot serve them.
     pub problem: Option<String>,
+    /// Whether that problem is only a running comparison with the other replicas, as after every start.
+    pub is_catching_up: bool,
     /// Whether it may stop now, because all members in the other domains have their rows.
     pub may_stop: bool,
 }
@@ -191,6 +196,7 @@ fn members(survey: &Survey, record: &Record) -> Vec<RowsMember> {
         is_joining: !record.installed.names(member.disk),
         is_leaving: !record.latest().names(member.disk),
         problem: problem(survey, record, id, member),
+        is_catching_up: problem(survey, record, id, member).as_deref() == Some(CATCHING_UP),
         may_stop: false,
     };
     let all = record.installed.members.iter().chain(joining);
@@ -214,7 +220,7 @@ fn problem(survey: &Survey, record: &Record, id: &str, member: &Member) -> Optio
         return Some(format!("it cannot read {row}"));
     }
     let is_behind = record.installed.names(member.disk) && (!report.has_rows || report.lacks_copies);
-    is_behind.then(|| report.obstacle.clone().unwrap_or_else(|| "it is catching up".to_owned()))
+    is_behind.then(|| report.obstacle.clone().unwrap_or_else(|| CATCHING_UP.to_owned()))
 }
 
 fn change(survey: &Survey, record: &Record, pending: &Layout) -> RowsChange {
