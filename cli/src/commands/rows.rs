@@ -30,6 +30,7 @@ pub(crate) enum RowsCommand {
     #[command(after_help = "Example:\n  annulus rows found ingester profiles")]
     Found(RowSet),
     /// Give up the rows that only these disks had, so that requests succeed again. Start the replacements first.
+    /// Erase the disks if they turn up again: started without the other members, they would serve outdated rows.
     #[command(after_help = "Example:\n  annulus rows accept-loss ingester profiles DISK-1 DISK-2")]
     AcceptLoss {
         #[command(flatten)]
@@ -81,13 +82,15 @@ impl RowsCommand {
                     let status: ApiResponse<RowsStatus> = client.get(&set.path()?).await?;
                     members(&status).lines().for_each(print_stderr);
                     let warning = format!(
-                        "The disks {} can never return, and the rows that only they had are lost.",
+                        "The rows that only the disks {} had are lost. Erase these disks if they turn up again.",
                         escape(&list(&disks, disks.len()))
                     );
                     confirm("the loss", &warning, std::io::stdin().lock())?;
                 }
                 let body = serde_json::to_string(&LostDisks { disks })?;
-                step(&client, &format!("{}/accept-loss", set.path()?), Some(body), output).await
+                step(&client, &format!("{}/accept-loss", set.path()?), Some(body), output).await.inspect(|_| {
+                    print_stderr("Erase the lost disks if they turn up again, because they could serve outdated rows.");
+                })
             }
         }
     }
@@ -100,7 +103,7 @@ async fn step(client: &Client, path: &str, body: Option<String>, output: Format)
         let status = &progress.status;
         if progress.finished {
             output.print(&progress, || details(status))?;
-            return Ok(ExitCode::SUCCESS);
+            return Ok(if status.health == RowsHealth::Failing { ExitCode::FAILURE } else { ExitCode::SUCCESS });
         }
         let waits_for = if status.change.is_some() { status.describe_change() } else { status.summary.clone() };
         print_stderr(&format!("waiting: {}", escape(&waits_for)));

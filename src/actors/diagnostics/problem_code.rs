@@ -558,7 +558,8 @@ problem_codes! {
         explanation: "Requests for [replicated rows](replication.md) can fail. Members are missing in several zones, \
             the first layout has not been founded, or this node cannot find the layout. The message gives the cause.",
         remedy: "Run `annulus rows status`. Start the missing instances with their disks. If those are lost for good, \
-            start replacements and run `annulus rows accept-loss`. For a new service, run `annulus rows found`.",
+            start replacements and run `annulus rows accept-loss`. Erase those disks if they turn up again. For a new \
+            service, run `annulus rows found`.",
         alert: "AnnulusLookupsFail",
     }
     RuntimeConfigCached = "runtime_config_cached" {

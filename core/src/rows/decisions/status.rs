@@ -147,7 +147,8 @@ impl RowsStatus {
             self.health = RowsHealth::Failing;
             self.summary = format!(
                 "the rows were founded twice, and these instances belong to the other founding: {}. Stop the \
-                 instances of one founding, remove their records but not their rows, and start them again",
+                 instances of one founding, remove their records but not their rows, and start them again. Restart \
+                 the gateways of that founding too",
                 list(foreign, 5)
             );
         } else if let Some(layout) = failing {
@@ -156,7 +157,7 @@ impl RowsStatus {
                 "The fleet changes its layout by itself".to_owned()
             } else {
                 format!(
-                    "Start them with their disks. If those are lost for good, run \
+                    "Start them with their disks. If those are lost for good, start replacements and run \
                      `annulus rows accept-loss {ring} {name} DISK...`"
                 )
             };
