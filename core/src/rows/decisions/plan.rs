@@ -105,13 +105,14 @@ pub fn wanted_layout(survey: &Survey, record: &Record) -> Layout {
 /// Removes members from a layout, except those of domains without which it would have fewer domains than replicas.
 fn without(layout: &Layout, departing: &BTreeSet<DiskId>, survey: &Survey) -> Layout {
     let staying = layout.domains(|member| !departing.contains(&member.disk));
-    let responding = layout.domains(|member| survey.responds(member.disk));
-    let mut emptied: Vec<&str> = layout.domains(|_| true).difference(&staying).copied().collect();
-    emptied.sort_by_key(|domain| !responding.contains(domain));
-    emptied.truncate(layout.replication.factor.saturating_sub(staying.len()));
-
     // A drained member keeps running, unlike one that leaves. It can thus take the rows of those that are gone.
     let drained = layout.domains(|member| survey.responds(member.disk) && !survey.is_dismissed(member.disk));
+    let responding = layout.domains(|member| survey.responds(member.disk));
+    let mut emptied: Vec<&str> = layout.domains(|_| true).difference(&staying).copied().collect();
+    // Keeping a member that is about to stop, instead of one that has stopped, would leave two domains down.
+    emptied.sort_by_key(|domain| (!drained.contains(domain), responding.contains(domain)));
+    emptied.truncate(layout.replication.factor.saturating_sub(staying.len()));
+
     let is_needed =
         |domain: &str, disk| emptied.contains(&domain) && (survey.responds(disk) || !drained.contains(domain));
     let mut smaller = layout.clone();

@@ -57,7 +57,8 @@ fn no_layout_has_fewer_domains_than_replicas() {
     assert_eq!(next_change(&survey(&record("a1 b1 c1 c2")).leaving("c1 c2")), None);
     assert_eq!(next_change(&survey(&record("a1 b1 c1 d1")).leaving("c1")), begin("a1 b1 d1"));
     let two_zones_go = survey(&record("a1 b1 c1 d1")).silent("c1").dismissed("c1").leaving("d1");
-    assert_eq!(next_change(&two_zones_go), begin("a1 b1 d1"));
+    assert_eq!(next_change(&two_zones_go), begin("a1 b1 d1"), "d1 is only drained");
+    assert_eq!(next_change(&two_zones_go.dismissed("d1")), begin("a1 b1 c1"), "d1 is about to stop");
 }
 
 #[test]
