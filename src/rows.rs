@@ -162,7 +162,8 @@ impl<R: Row> Replicated<R> {
     /// their places. The command is `annulus rows accept-loss`.
     ///
     /// Use it only if disks in several domains are lost for good. The guarantees then no longer cover earlier writes to
-    /// the affected keys. A disk that returns anyway joins as a new one.
+    /// the affected keys. Erase a disk that turns up again: it joins as a new one
+    /// only if it reaches a node that knows of the loss.
     ///
     /// # Errors
     /// Returns [`RowsError`] without a change if one of the disks responds, the other members have every row, or

@@ -32,6 +32,16 @@ fn a_clean_leave_has_moved_the_rows_and_the_last_instance_of_a_zone_stays_leavin
 }
 
 #[test]
+fn instances_that_leave_wait_for_replacements_that_start_at_the_same_moment() {
+    let mut fleet = Fleet::filled(central(3));
+    (0..3).for_each(|number| fleet.cluster.begin_leave(number));
+    fleet.cluster.advance(SECOND);
+    (0..3).for_each(|_| _ = fleet.cluster.add());
+    (0..3).for_each(|number| assert_eq!(fleet.cluster.leave(number), CLEAN));
+    assert_eq!(fleet.all(4), Fleet::data());
+}
+
+#[test]
 fn if_too_many_instances_leave_at_once_only_the_needed_one_gives_up_and_requests_succeed() {
     for joiners in [0, 1] {
         let mut fleet = Fleet::filled(central(5));

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::saved::Saved;
 use super::survey::Survey;
 use crate::rows::model::layout::{DiskId, Layout, Member, Replication, ShardSizes};
 use crate::rows::model::message::{Report, Wish};
@@ -120,6 +121,21 @@ fn without(layout: &Layout, departing: &BTreeSet<DiskId>, survey: &Survey) -> La
         .members
         .retain(|id, member| !departing.contains(&member.disk) || is_needed(layout.domain(id, member), member.disk));
     smaller
+}
+
+/// Returns why the leave of the instance that has `saved` cannot finish, unless other instances start.
+///
+/// A member that has no replacement still waits while others are leaving, because their rows need its quorum.
+#[must_use]
+pub fn why_leave_cannot_finish(survey: &Survey, record: &Record, saved: &Saved) -> Option<&'static str> {
+    if !record.has_quorum(|disk| survey.responds(disk) || !saved.dismissed.contains(&disk)) {
+        return Some("too many other members have stopped");
+    }
+    let wanted = wanted_layout(survey, record);
+    let is_departing = |member: &Member| survey.responds(member.disk) && !wanted.names(member.disk);
+    let frees_others =
+        record.installed.members.values().any(is_departing) && wanted.has_quorum(|disk| survey.works(disk));
+    (survey.has_quorum() && wanted.names(saved.disk) && !frees_others).then_some("no other instance can take its place")
 }
 
 fn offers(survey: &Survey) -> BTreeMap<String, Member> {

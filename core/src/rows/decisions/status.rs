@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::plan::first_layout;
+use super::plan::{first_layout, wanted_layout};
 use super::survey::{Survey, list_causes};
 use crate::plural::count;
 use crate::rows::model::layout::{Layout, Member, ShardSizes};
-use crate::rows::model::message::Failure;
+use crate::rows::model::message::{Failure, Report, Wish};
 use crate::rows::model::record::Record;
 use crate::wording::list;
 
@@ -174,6 +174,13 @@ impl RowsStatus {
             self.health = RowsHealth::Healthy;
             let members = count(record.installed.members.len(), "member");
             self.summary = format!("every row has {} copies, among {members}", record.installed.replication.factor);
+        }
+        let wanted = wanted_layout(survey, record);
+        let is_held = |report: &Report| matches!(report.wish, Wish::Leave { .. }) && wanted.names(report.disk);
+        let held: Vec<&String> =
+            survey.reports.iter().filter(|(_, report)| is_held(report)).map(|(id, _)| id).collect();
+        if record.is_open && !held.is_empty() {
+            self.summary += &format!(". No other instance can take the rows of {}", list(held, 5));
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::rows::model::layout::{DiskId, Layout, Member};
-use crate::rows::model::message::{Failure, Report};
+use crate::rows::model::message::{Failure, Report, Wish};
 use crate::rows::model::record::Record;
 use crate::wording::list_with;
 
@@ -66,6 +66,14 @@ impl Survey {
     #[must_use]
     pub fn is_unfounded(&self) -> bool {
         self.record.is_none() && self.ring.is_some() && self.failures.is_empty() && !self.reports.is_empty()
+    }
+
+    /// Returns whether the ring has an instance that is no member yet, and has not said that it leaves.
+    #[must_use]
+    pub fn has_newcomer(&self) -> bool {
+        let is_member = |id: &str| self.record.iter().any(|record| record.disks_of(id).next().is_some());
+        let leaves = |id: &str| self.reports.get(id).is_some_and(|report| matches!(report.wish, Wish::Leave { .. }));
+        self.ring.iter().flatten().any(|id| !is_member(id) && !leaves(id))
     }
 
     /// Returns whether a disk may be deleted. `has_offered` says whether it has offered to join at this step.

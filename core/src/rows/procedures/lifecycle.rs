@@ -7,13 +7,13 @@ use super::Rows;
 use super::observe::SURVEY_LIMIT;
 use super::replica::Replica;
 use crate::rows::Rule;
-use crate::rows::decisions::plan::wanted_layout;
+use crate::rows::decisions::plan::why_leave_cannot_finish;
 use crate::rows::decisions::status::{RowsHealth, RowsStatus};
 use crate::rows::decisions::survey::Survey;
 use crate::rows::decisions::upkeep::Standing;
-use crate::rows::model::layout::{DiskId, Member};
-use crate::rows::model::message::Wish;
-use crate::rows::model::record::Record;
+
+/// How long a leave waits for a replacement that is not in the ring yet, because it has started at the same moment.
+const GRACE: Duration = Duration::from_secs(2);
 
 impl Rows {
     /// Returns why this node is not ready. An instance is ready when it has its rows, and a gateway when it knows the
@@ -101,6 +101,7 @@ impl Rows {
         if self.view().is_some_and(|view| view.record.is_open) {
             self.dismiss(BTreeSet::from([replica.disk_id()])).await;
         }
+        let began = self.now();
         let mut wait = self.wait();
         let mut survey = wait.first().await;
         loop {
@@ -112,29 +113,13 @@ impl Rows {
             if !record.is_open {
                 return Err("the founding has not finished".to_owned());
             }
-            if current.has_quorum() && is_irreplaceable(replica.disk_id(), &current, record) {
-                return Err("no other instance can take its place".to_owned());
+            let dead_end = why_leave_cannot_finish(&current, record, &replica.saved());
+            if let Some(reason) = dead_end.filter(|_| self.now() - began >= GRACE && !current.has_newcomer()) {
+                return Err(reason.to_owned());
             }
-            let dismissed = &replica.saved().dismissed;
-            if !record.has_quorum(|disk| current.responds(disk) || !dismissed.contains(&disk)) {
-                return Err("too many other members have stopped".to_owned());
-            }
-            survey = wait.next(current.obstacle()).await;
+            survey = wait.next(dead_end.map(str::to_owned).or_else(|| current.obstacle())).await;
         }
     }
-}
-
-/// Returns whether a leaving member has no replacement, and no reason to wait.
-///
-/// While it is needed for the leave of others, it waits. If it stopped, the next layout would keep one of them in its
-/// place, which would stop too, until the installed layout had no quorum.
-fn is_irreplaceable(disk: DiskId, survey: &Survey, record: &Record) -> bool {
-    let wanted = wanted_layout(survey, record);
-    let is_departing = |member: &Member| survey.responds(member.disk) && !wanted.names(member.disk);
-    let is_full_stop = survey.reports.values().all(|report| matches!(report.wish, Wish::Leave { .. }));
-    let frees_others =
-        record.installed.members.values().any(is_departing) && wanted.has_quorum(|one| survey.works(one));
-    wanted.names(disk) && (is_full_stop || !frees_others)
 }
 
 fn is_free(replica: &Replica, survey: &Survey) -> bool {

@@ -99,6 +99,7 @@ impl Rows {
     }
 
     async fn pull(&self, replica: &Replica, view: &View) -> Result<(), String> {
+        let before = replica.state.lock().upkeep.repair;
         if !self.host.omits(Rule::Pull) {
             let copied = pin!(self.compare(replica, view, Purpose::Pull));
             match select(copied, pin!(self.count_gained(replica, view))).await {
@@ -106,7 +107,13 @@ impl Rows {
                 Either::Right((_, copied)) => copied.await?,
             }
         }
-        let _ = replica.update_at(view, |state| state.upkeep.pulled = Some(view.stamp().step));
+        let _ = replica.update_at(view, |state| {
+            state.upkeep.pulled = Some(view.stamp().step);
+            // A new member has just compared all its keys.
+            if !view.record.installed.names(state.saved.disk) {
+                state.upkeep.repair.finish(before);
+            }
+        });
         self.wake();
         Ok(())
     }
