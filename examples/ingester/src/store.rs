@@ -8,7 +8,10 @@ use std::sync::Arc;
 use annulus::rows::{Row, RowKey, RowStore, ScannedRow, UnreadableRow};
 use anyhow::{Context as _, Result, anyhow};
 use parking_lot::Mutex;
-use redb::{Database, ReadTransaction, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction};
+use redb::{
+    Database, ReadOnlyTable, ReadTransaction, ReadableDatabase as _, ReadableTable as _, TableDefinition,
+    WriteTransaction,
+};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
@@ -18,11 +21,22 @@ const ROWS: TableDefinition<'_, (&str, &[u8]), &[u8]> = TableDefinition::new("ro
 /// The library's record. It shares the file with the rows, so that it is lost with them.
 const RECORD: TableDefinition<'_, (), &[u8]> = TableDefinition::new("record");
 
-/// One instance's rows. Concurrent writes share a transaction, and so a sync.
+/// One instance's rows. Concurrent writes share a transaction, and so a sync. Concurrent scans share a snapshot.
 pub struct Store<R> {
     database: Arc<Database>,
     /// The writes for the next transaction.
-    queue: Arc<Mutex<Vec<Write<R>>>>,
+    writes: Arc<Queue<Write<R>>>,
+    /// The scans for the next snapshot.
+    scans: Arc<Queue<Scan<R>>>,
+}
+
+type Queue<T> = Mutex<Vec<T>>;
+
+struct Scan<R> {
+    tenant: String,
+    from: RowKey,
+    limit: usize,
+    done: oneshot::Sender<Result<Vec<ScannedRow<R>>>>,
 }
 
 struct Write<R> {
@@ -46,7 +60,7 @@ impl<R: Row> Store<R> {
         commit::<R>(database.begin_write()?, Vec::new())?;
         // A new file survives a power cut only if its directory is synced.
         File::open(path.canonicalize()?.with_file_name(""))?.sync_all()?;
-        Ok(Self { database: Arc::new(database), queue: Arc::default() })
+        Ok(Self { database: Arc::new(database), writes: Arc::default(), scans: Arc::default() })
     }
 
     /// Removes the record and keeps the rows, which makes a restored or copied file a new disk.
@@ -57,17 +71,20 @@ impl<R: Row> Store<R> {
     /// Returns when the change is on disk.
     async fn write(&self, change: Change<R>) -> Result<()> {
         let (done, outcome) = oneshot::channel();
-        let is_first = {
-            let mut queue = self.queue.lock();
-            queue.push(Write { change, done });
-            queue.len() == 1
-        };
-        if is_first {
-            let database = self.database.clone();
-            let queue = self.queue.clone();
-            spawn_blocking(move || commit_queue(database, &queue));
-        }
+        self.enqueue(&self.writes, Write { change, done }, commit_queue);
         outcome.await.context("the transaction has panicked")?
+    }
+
+    /// Adds an item to a queue. For the first item, it also starts `drain` on another thread.
+    fn enqueue<T: Send + 'static>(&self, queue: &Arc<Queue<T>>, item: T, drain: fn(Arc<Database>, &Queue<T>)) {
+        let mut items = queue.lock();
+        items.push(item);
+        if items.len() == 1 {
+            let database = self.database.clone();
+            let queue = queue.clone();
+            // The task lets waiting requests join the queue first, so that they share one switch of threads.
+            tokio::spawn(async move { drop(spawn_blocking(move || drain(database, &queue))) });
+        }
     }
 
     /// Runs `read` on a snapshot, which has only synced transactions.
@@ -89,22 +106,9 @@ impl<R: Row> RowStore for Store<R> {
     }
 
     async fn scan(&self, tenant: &str, from: &RowKey, limit: usize) -> Result<Vec<ScannedRow<R>>> {
-        let tenant = tenant.to_owned();
-        let end = successor(&tenant);
-        let from = from.clone();
-        self.read(move |snapshot| {
-            let table = snapshot.open_table(ROWS)?;
-            let mut rows = Vec::new();
-            for entry in table.range((tenant.as_str(), from.as_bytes())..(end.as_str(), &[][..]))?.take(limit) {
-                let (key, value) = entry?;
-                rows.push(serde_cbor::from_slice(value.value()).map_err(|error| UnreadableRow {
-                    key: RowKey::from_bytes(key.value().1),
-                    reason: error.to_string(),
-                }));
-            }
-            Ok(rows)
-        })
-        .await
+        let (done, rows) = oneshot::channel();
+        self.enqueue(&self.scans, Scan { tenant: tenant.to_owned(), from: from.clone(), limit, done }, scan_queue);
+        rows.await.context("a scan has panicked")?
     }
 
     async fn remove(&self, tenant: &str, keys: Vec<RowKey>) -> Result<()> {
@@ -146,8 +150,37 @@ fn successor(tenant: &str) -> String {
     format!("{tenant}\0")
 }
 
+/// Runs all queued scans. The snapshot begins after they were queued, so it has every write acknowledged before them.
+fn scan_queue<R: Row>(database: Arc<Database>, queue: &Queue<Scan<R>>) {
+    let scans = take(&mut *queue.lock());
+    let open = || anyhow::Ok(database.begin_read()?.open_table(ROWS)?);
+    let pages: Vec<_> = match open() {
+        Ok(table) => scans.iter().map(|scan| read_page(&table, scan)).collect(),
+        Err(error) => scans.iter().map(|_| Err(anyhow!("{error:#}"))).collect(),
+    };
+    // A caller may now close the store and open it again.
+    drop(database);
+    for (scan, page) in scans.into_iter().zip(pages) {
+        let _ = scan.done.send(page);
+    }
+}
+
+fn read_page<R: Row>(table: &ReadOnlyTable<(&str, &[u8]), &[u8]>, scan: &Scan<R>) -> Result<Vec<ScannedRow<R>>> {
+    let end = successor(&scan.tenant);
+    let keys = (scan.tenant.as_str(), scan.from.as_bytes())..(end.as_str(), &[][..]);
+    let mut rows = Vec::new();
+    for entry in table.range(keys)?.take(scan.limit) {
+        let (key, value) = entry?;
+        let row = serde_cbor::from_slice(value.value());
+        rows.push(
+            row.map_err(|error| UnreadableRow { key: RowKey::from_bytes(key.value().1), reason: error.to_string() }),
+        );
+    }
+    Ok(rows)
+}
+
 /// Waits for the running transaction, and then commits all writes that have been queued in the meantime.
-fn commit_queue<R: Row>(database: Arc<Database>, queue: &Mutex<Vec<Write<R>>>) {
+fn commit_queue<R: Row>(database: Arc<Database>, queue: &Queue<Write<R>>) {
     let transaction = database.begin_write().map_err(anyhow::Error::from);
     let writes = take(&mut *queue.lock());
     let (changes, callers): (Vec<_>, Vec<_>) = writes.into_iter().map(|write| (write.change, write.done)).unzip();
