@@ -26,7 +26,7 @@ const WARM_UP: Duration = Duration::from_millis(200);
 const MEASURED: Duration = Duration::from_secs(1);
 
 /// The number of rows that are added before the join.
-const PRELOADED: usize = 200_000;
+const PRELOADED: usize = 50_000;
 
 struct Case {
     title: &'static str,
