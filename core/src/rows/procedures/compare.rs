@@ -110,7 +110,7 @@ impl Rows {
                 cutoff: self.survey().cutoff(),
                 salt,
             };
-            let reply = self.ask(view, source, &Body::Compare(Box::new(comparison)), began + PAGE_TIMEOUT).await?;
+            let reply = self.ask(view, source, &Body::Compare(Box::new(comparison)), self.now() + PAGE_TIMEOUT).await?;
             let mut page = match reply {
                 Reply::Differences(page) if page.next.as_ref().is_none_or(|next| *next > from) => page,
                 _ => return Err(Failure::unexpected_reply()),

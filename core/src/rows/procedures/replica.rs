@@ -18,7 +18,7 @@ use crate::rows::model::record::Stamp;
 use crate::rows::model::view::View;
 
 pub(super) struct Replica {
-    host: Arc<dyn Host>,
+    pub(super) host: Arc<dyn Host>,
     pub(super) id: String,
     pub(super) disk: Disk,
     /// Merges share this lock. A save or a removal has it alone, so that neither the record nor a row changes between

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
 use serde_bytes::ByteBuf;
 
 use super::Rows;
@@ -144,8 +145,8 @@ impl Replica {
 
     async fn lacking(&self, tenant: &str, salt: u64, versions: Vec<Version>) -> Result<Reply, Failure> {
         let mut lacking = BTreeSet::new();
-        for version in versions {
-            let stored = self.disk.get(tenant, &version.key).await?;
+        let stored = try_join_all(versions.iter().map(|version| self.disk.get(tenant, &version.key))).await?;
+        for (version, stored) in versions.into_iter().zip(stored) {
             if stored.is_none_or(|stored| stored.digest(tenant, salt) != version.digest) {
                 lacking.insert(version.key);
             }

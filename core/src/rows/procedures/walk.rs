@@ -1,6 +1,7 @@
 //! Reads one page of the selected rows on a disk, across tenants. Its memory and its time are bounded.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use super::replica::Replica;
 use crate::rows::model::encoding::{Entry, key_of};
@@ -20,6 +21,9 @@ const SCAN_LIMIT: usize = 128;
 
 /// The maximum number of scans for a page, which may find no selected row.
 const MAX_SCANS: usize = 128;
+
+/// The time after which a page takes no further scan, so that a slow disk still responds within a page's time limit.
+const MAX_DURATION: Duration = Duration::from_secs(5);
 
 impl Page {
     pub(super) fn rows(&self) -> u64 {
@@ -72,8 +76,9 @@ impl Replica {
         let mut filling = Filling::default();
         let mut tenants = VecDeque::new();
         let mut at = from;
-        for _ in 0..MAX_SCANS {
-            if is_past(&at) || filling.is_full() {
+        let deadline = self.host.now().mono + MAX_DURATION;
+        for scans in 0..MAX_SCANS {
+            if is_past(&at) || filling.is_full() || (scans > 0 && self.host.now().mono >= deadline) {
                 break;
             }
             let shards = view.shards(&at.tenant);
