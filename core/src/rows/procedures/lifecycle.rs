@@ -106,7 +106,7 @@ impl Rows {
         let mut survey = wait.first().await;
         loop {
             let current = survey.map_err(|error| format!("its rows cannot move: {error}"))?;
-            let Some(record) = &current.record else { return may_delete_unfounded(replica) };
+            let Some(record) = &current.record else { return may_delete_unfounded(replica).await };
             if is_free(replica, &current) {
                 return Ok(());
             }
@@ -131,8 +131,8 @@ fn is_free(replica: &Replica, survey: &Survey) -> bool {
 }
 
 /// Checks that a disk without a record has no rows, and has not voted for a founding.
-fn may_delete_unfounded(replica: &Replica) -> Result<(), String> {
-    if replica.state.lock().brings_rows {
+async fn may_delete_unfounded(replica: &Replica) -> Result<(), String> {
+    if replica.disk.has_rows().await.map_err(|failure| failure.to_string())? {
         return Err("it has rows, and knows no layout".to_owned());
     }
     let saved = replica.saved();
