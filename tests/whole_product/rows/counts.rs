@@ -154,7 +154,9 @@ mod slow {
             let add_three = || setup.zones.iter().for_each(|zone| _ = fleet.add(zone));
             measure(&fleet, add_three).check(&format!("three joins {name}"), 1.2);
 
-            let leave = fleet.scale_down(fleet.take(INSTANCE));
+            // With shuffle shards, the joins can have taken all rows from an instance.
+            let leaver = stored(&fleet).first().unwrap().instance;
+            let leave = fleet.scale_down(fleet.take(leaver));
             measure(&fleet, || fleet.run("a leave", leave).unwrap()).check(&format!("a leave {name}"), 1.2);
         }
     }
