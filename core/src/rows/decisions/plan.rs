@@ -42,7 +42,7 @@ impl Change {
 pub fn next_change(survey: &Survey) -> Option<Change> {
     let record = survey.record.as_ref().filter(|_| survey.has_quorum())?;
     if let Some(pending) = &record.pending {
-        return end_of_change(survey, pending);
+        return end_of_change(survey, &record.installed, pending);
     }
     let wanted = wanted_layout(survey, record);
     if wanted != record.installed && wanted.has_quorum(|disk| survey.works(disk)) {
@@ -57,13 +57,14 @@ pub fn next_change(survey: &Survey) -> Option<Change> {
 }
 
 /// A quorum's pulls would be enough to install a layout. Waiting for every member that is still pulling keeps all
-/// copies of each row.
-fn end_of_change(survey: &Survey, pending: &Layout) -> Option<Change> {
+/// copies of each row. A restarted member may finish its comparison too, because each step would start that again.
+fn end_of_change(survey: &Survey, installed: &Layout, pending: &Layout) -> Option<Change> {
     if !pending.has_quorum(|disk| survey.works(disk)) {
         return Some(Change::Abandon);
     }
-    let is_pulling = |report: &Report| !report.has_pulled && report.obstacle.is_none() && survey.works(report.disk);
-    let is_waiting = pending.members.values().filter_map(|member| survey.report_of(member.disk)).any(is_pulling);
+    let is_behind = |report: &Report| !report.has_pulled || (installed.names(report.disk) && !report.has_rows);
+    let is_catching_up = |report: &Report| is_behind(report) && report.obstacle.is_none() && survey.works(report.disk);
+    let is_waiting = pending.members.values().filter_map(|member| survey.report_of(member.disk)).any(is_catching_up);
     let has_pulled = pending.has_quorum(|disk| survey.report_of(disk).is_some_and(|report| report.has_pulled));
     (has_pulled && !is_waiting).then_some(Change::Install)
 }

@@ -24,17 +24,16 @@ impl Rows {
             return None;
         }
         let survey = self.survey();
-        let Some(latest) = self.view() else {
+        if self.view().is_none() {
             if survey.ring != self.host.ring() {
                 return Some("it is asking the instances for their layout".to_owned());
             }
             return (!survey.is_unfounded()).then(|| survey.why_no_record());
-        };
+        }
         let replica = self.replica.as_ref()?;
         let is_drained = self.host.standing() == Standing::Drained;
-        // Until then, the instance may have lost a disk whose rows have not moved yet.
-        let is_omitted =
-            survey.record.as_ref() == Some(&latest.record) && latest.record.disks_of(&replica.id).next().is_none();
+        // A drained instance needs no rows. While a layout has its id, though, those of an earlier disk must still move.
+        let is_omitted = survey.record.as_ref().is_some_and(|record| record.disks_of(&replica.id).next().is_none());
         if is_drained && is_omitted && survey.has_quorum() {
             return None;
         }

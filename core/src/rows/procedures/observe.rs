@@ -195,7 +195,10 @@ impl Rows {
             }
             return;
         };
-        let Some(change) = next_change(survey) else { return *due = None };
+        let Some(change) = next_change(survey) else {
+            *due = None;
+            return;
+        };
         let kind = discriminant(&change);
         let planned = due.take().filter(|due| due.stamp == record.stamp && due.change == kind).unwrap_or_else(|| {
             let has_wish = survey.reports.get(&replica.id).is_some_and(|own| own.wish != Wish::Keep);

@@ -48,7 +48,10 @@ impl Filling {
         self.rows += 1;
         let row = match row {
             Ok(row) => row,
-            Err(row) => return self.page.unreadable.push(Position { tenant: tenant.to_owned(), key: row.key }),
+            Err(row) => {
+                self.page.unreadable.push(Position { tenant: tenant.to_owned(), key: row.key });
+                return;
+            }
         };
         self.bytes += row.key.as_bytes().len() + row.bytes.len();
         match self.page.tenants.last_mut() {

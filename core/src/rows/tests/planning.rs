@@ -114,6 +114,15 @@ fn an_installation_waits_for_members_that_are_pulling_but_not_for_one_stalled_do
 }
 
 #[test]
+fn an_installation_waits_until_a_restarted_member_has_compared_its_rows() {
+    let pulled = survey(&record("a1 b1 c1").begin(layout("a1 a2 b1 c1")));
+    let restarted = pulled.clone().with("b1", |one| one.has_rows = false);
+    assert_eq!(next_change(&restarted), None);
+    assert_eq!(next_change(&restarted.with("b1", |one| one.obstacle = Some("slow".to_owned()))), Some(Change::Install));
+    assert_eq!(next_change(&pulled.with("a2", |one| one.has_rows = false)), Some(Change::Install), "a2 only joins");
+}
+
+#[test]
 fn a_pending_layout_that_fails_in_two_domains_is_abandoned() {
     let pulled = survey(&record("a1 b1 c1").begin(layout("a1 a2 b1 b2 c1")));
     assert_eq!(next_change(&pulled.clone().silent("a2 b2")), Some(Change::Abandon));
