@@ -68,13 +68,14 @@ async fn resize_shard(
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Makes the next shutdown move the lines to other ingesters, and leave the ring.
+/// Makes the next shutdown move the lines to other ingesters, and leave the ring. That is the default.
 #[put("/removal")]
 async fn prepare_removal(service: web::Data<Service>) -> HttpResponse {
     service.ring.set_unregister_on_shutdown(true);
     HttpResponse::NoContent().finish()
 }
 
+/// Makes the next shutdown a restart, which moves no lines. The disk must then be kept.
 #[delete("/removal")]
 async fn cancel_removal(service: web::Data<Service>) -> HttpResponse {
     service.ring.set_unregister_on_shutdown(false);

@@ -126,7 +126,7 @@ async fn main() -> Result<()> {
         node.announce_api(format!("http://{}/annulus", arguments.http)).await?;
     }
 
-    // Stop on SIGTERM or Ctrl-C. After `PUT /removal`, the exit code 0 means that the disk may be deleted.
+    // Stop on SIGTERM or Ctrl-C. The exit code 0 means that the disk may be deleted, except after `DELETE /removal`.
     let stop = async {
         tokio::select! {
             _ = sigterm.recv() => {}

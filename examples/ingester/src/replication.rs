@@ -32,8 +32,6 @@ pub async fn start(mut config: Config, store: Option<Store<Line>>) -> Result<Ser
     let mut ring = config.ring(RING).cloned().unwrap_or_else(|| RingConfig::named(RING));
     ring.join = store.is_some();
     ring.zone_awareness_enabled = true;
-    // A restart moves no lines.
-    ring.unregister_on_shutdown = false;
     // An ingester is ready as soon as it has its lines.
     ring.min_ready_duration = Duration::ZERO;
     if ring.join {

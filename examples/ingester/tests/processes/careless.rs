@@ -32,15 +32,12 @@ impl Fleet {
     }
 
     /// Makes ingesters leave for good, by SIGTERM.
-    async fn begin_removal(&self, ingesters: &[&str]) {
-        for ingester in ingesters {
-            self.clients.call(ingester, Method::PUT, "removal", Value::Null).await.unwrap();
-        }
+    fn begin_removal(&self, ingesters: &[&str]) {
         ingesters.iter().for_each(|ingester| self.processes[*ingester].signal("TERM"));
     }
 
     async fn remove(&mut self, ingesters: &[&str]) {
-        self.begin_removal(ingesters).await;
+        self.begin_removal(ingesters);
         for ingester in ingesters {
             assert_eq!(self.exit_code(ingester).await, Some(0), "{ingester}");
             self.delete_disk(ingester);
@@ -108,7 +105,7 @@ async fn scale_down(fleet: &mut Fleet) {
 
 async fn crash_during_a_leave(fleet: &mut Fleet) {
     fleet.episode("an ingester crashes during its leave, and loses its disk").await;
-    fleet.begin_removal(&["a-3"]).await;
+    fleet.begin_removal(&["a-3"]);
     fleet.until_moving("a-3").await;
     fleet.kill("a-3");
     fleet.delete_disk("a-3");
@@ -122,7 +119,7 @@ async fn outlast_the_timeout(fleet: &mut Fleet) {
     fleet.configure("rings: [{ name: ingester, join: false, hand_over_timeout: 200ms }]");
     fleet.add(&["b-3"]).await;
     fleet.configure("{}");
-    fleet.begin_removal(&["b-3"]).await;
+    fleet.begin_removal(&["b-3"]);
     assert_eq!(fleet.exit_code("b-3").await, Some(1));
     assert!(fs::read_to_string(fleet.path("b-3.out")).unwrap().contains("keep this instance's disk"));
     fleet.until_healthy(&["a-2", "b-2", "c-2", "c-3"]).await;

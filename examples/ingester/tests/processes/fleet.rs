@@ -122,9 +122,12 @@ impl Fleet {
         child.wait_for_exit(DEADLINE)
     }
 
-    /// Takes a process out of the load balancer, sends it SIGTERM, and waits for its clean exit.
+    /// Takes a process out of the load balancer, stops it for a restart, and waits for its clean exit.
     pub(crate) async fn stop(&mut self, process: &str) {
         self.clients.balanced.write().await.remove(process);
+        if is_ingester(process) {
+            self.clients.call(process, Method::DELETE, "removal", Value::Null).await.unwrap();
+        }
         self.processes[process].signal("TERM");
         assert_eq!(self.exit_code(process).await, Some(0), "{process}");
     }

@@ -62,13 +62,15 @@ async fn ingester_with_sharded_actors() {
     let config = loader.load().unwrap().config;
     std::fs::create_dir_all(&config.node.data_dir).unwrap();
     let store = Store::open(format!("{}/lines.redb", config.node.data_dir).as_ref()).unwrap();
-    let Service { node, ring, lines: _lines } = replication::start(config, Some(store)).await.unwrap();
+    let service = web::Data::new(replication::start(config, Some(store)).await.unwrap());
+    let Service { node, ring, .. } = Service::clone(&service);
     let words = web::Data::new(wordcount::start(ring).await.unwrap());
 
     let status = node.clone();
     let app = move || {
         let pages = web::scope("/annulus").service(annulus::http::actix::scope(&status));
-        App::new().app_data(words.clone()).service(count).service(pages)
+        let app = App::new().app_data(words.clone()).app_data(service.clone());
+        app.configure(ingester::http::ingester).service(count).service(pages)
     };
     actix::spawn(HttpServer::new(app).workers(1).disable_signals().bind(http).unwrap().run());
     let report = node.run_until(async { _ = sigterm.recv().await }).await.unwrap();

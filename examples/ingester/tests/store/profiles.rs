@@ -89,8 +89,6 @@ fn ring_config(has_store: bool) -> RingConfig {
     RingConfig::named(RING).with(|ring| {
         ring.join = has_store;
         ring.zone_awareness_enabled = true;
-        // A restart moves no rows.
-        ring.unregister_on_shutdown = false;
     })
 }
 
