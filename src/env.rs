@@ -27,6 +27,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
+use tokio_util::task::TaskTracker;
 
 use crate::task;
 
@@ -37,7 +38,11 @@ pub(crate) use self::worker::Worker;
 ///
 /// Clones are cheap and share their state.
 #[derive(Clone, Default)]
-pub struct Env(Option<Arc<Simulated>>);
+pub struct Env {
+    simulated: Option<Arc<Simulated>>,
+    /// The running work of [`Env::spawn_blocking`].
+    blocking: TaskTracker,
+}
 
 /// The simulated wall clock and random source.
 struct Simulated {
@@ -63,7 +68,7 @@ impl Env {
     /// Call this inside the runtime. The environment then reports that runtime's time even when used outside it.
     #[must_use]
     pub fn simulated(seed: u64, wall: impl Fn(Instant) -> Duration + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(Simulated {
+        let simulated = Simulated {
             wall: Box::new(wall),
             seeds: Mutex::new(StdRng::seed_from_u64(seed)),
             runtime: Handle::try_current().ok(),
@@ -71,14 +76,15 @@ impl Env {
             device: std::sync::OnceLock::new(),
             #[cfg(all(feature = "routing", feature = "testing"))]
             service_network: std::sync::OnceLock::new(),
-        })))
+        };
+        Self { simulated: Some(Arc::new(simulated)), blocking: TaskTracker::new() }
     }
 
     /// Returns the current monotonic and wall-clock time.
     #[must_use]
     pub fn now(&self) -> Now {
         let mono = self.instant();
-        match &self.0 {
+        match &self.simulated {
             None => Now { mono, ..Now::read() },
             Some(simulated) => Now { mono, unix: (simulated.wall)(mono) },
         }
@@ -88,7 +94,7 @@ impl Env {
     #[must_use]
     pub fn instant(&self) -> Instant {
         // Outside a runtime, tokio would read the real clock.
-        let runtime = self.0.as_ref().and_then(|simulated| simulated.runtime.as_ref());
+        let runtime = self.simulated.as_ref().and_then(|simulated| simulated.runtime.as_ref());
         let _entered = runtime.filter(|_| Handle::try_current().is_err()).map(Handle::enter);
         tokio::time::Instant::now().into_std()
     }
@@ -96,7 +102,7 @@ impl Env {
     /// Returns a new, independently seeded, cryptographically secure random number generator.
     #[must_use]
     pub fn rng(&self) -> StdRng {
-        match &self.0 {
+        match &self.simulated {
             None => rand::make_rng(),
             Some(simulated) => StdRng::from_rng(&mut *simulated.seeds.lock()),
         }
@@ -105,14 +111,20 @@ impl Env {
     /// Runs blocking work, such as reading a file, on the blocking thread pool. In a simulation, the work runs on the
     /// current thread.
     pub fn spawn_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-        match &self.0 {
-            None => tokio::task::spawn_blocking(work),
+        match &self.simulated {
+            None => self.blocking.spawn_blocking(work),
             Some(_) => task::spawn(async move { work() }),
         }
     }
 }
 
 impl Env {
+    /// Waits for the work of [`Env::spawn_blocking`], which continues when its caller is dropped.
+    pub(crate) async fn finish_blocking_work(&self) {
+        self.blocking.close();
+        self.blocking.wait().await;
+    }
+
     /// Returns the real monotonic time, even in a simulation. A thread that blocks needs this, because virtual time
     /// does not advance while it is blocked.
     pub(crate) fn real_instant(&self) -> Instant {
@@ -121,19 +133,19 @@ impl Env {
 
     #[cfg(feature = "durable")]
     pub(crate) const fn is_simulated(&self) -> bool {
-        self.0.is_some()
+        self.simulated.is_some()
     }
 
     /// Returns the place for the device that a simulation puts under the node's file of values.
     #[cfg(feature = "durable")]
     pub(crate) fn simulated_device(&self) -> Option<&std::sync::OnceLock<Arc<dyn device::Device>>> {
-        self.0.as_ref().map(|simulated| &simulated.device)
+        self.simulated.as_ref().map(|simulated| &simulated.device)
     }
 
     /// Returns the time since boot, including the time in which the machine was suspended. Returns `None` in a
     /// simulation, and on platforms without such a clock.
     pub(crate) fn boot_time(&self) -> Option<Duration> {
-        match &self.0 {
+        match &self.simulated {
             #[cfg(any(target_os = "linux", target_os = "android"))]
             None => Some(read_clock(rustix::time::ClockId::Boottime)),
             _ => None,
@@ -142,7 +154,7 @@ impl Env {
 
     /// Like [`Env::boot_time`], for a monotonic clock that is cheap to read and advances with the kernel's tick.
     pub(crate) fn coarse_time(&self) -> Option<Duration> {
-        match &self.0 {
+        match &self.simulated {
             #[cfg(any(target_os = "linux", target_os = "android"))]
             None => Some(read_clock(rustix::time::ClockId::MonotonicCoarse)),
             _ => None,
@@ -151,13 +163,13 @@ impl Env {
 
     /// Returns the process's memory under each of its limits. A simulation has no limits.
     pub(crate) fn memory(&self) -> Vec<Memory> {
-        if self.0.is_none() { memory::measure() } else { Vec::new() }
+        if self.simulated.is_none() { memory::measure() } else { Vec::new() }
     }
 
     /// Runs an application future on the blocking thread pool, so that it cannot stall the node. In a simulation, the
     /// future runs on the current thread.
     pub(crate) fn spawn_off_thread(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        match &self.0 {
+        match &self.simulated {
             None => {
                 let runtime = tokio::runtime::Handle::current();
                 tokio::task::spawn_blocking(move || runtime.block_on(work))
@@ -175,7 +187,7 @@ fn read_clock(clock: rustix::time::ClockId) -> Duration {
 
 impl fmt::Debug for Env {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "Env(simulated)" } else { "Env(system)" })
+        f.write_str(if self.simulated.is_some() { "Env(simulated)" } else { "Env(system)" })
     }
 }
 

@@ -33,7 +33,7 @@ mod watch_check;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use actix::{Addr, Recipient};
 use annulus_core::kv::gossip::Contents;
@@ -71,6 +71,9 @@ use crate::stores::memory::Memory;
 use crate::stores::timed::Requests;
 use crate::task::watch;
 use crate::transport::Transport;
+
+/// How long an ending node waits for its file system.
+const HUNG_FILE_SYSTEM: Duration = Duration::from_secs(5);
 
 /// A running node. All fields can be used from any thread.
 pub(crate) struct System {
@@ -236,6 +239,8 @@ impl System {
             gossip.store.hub.close();
             gossip.transport.transport.close();
         }
+        // A write that is still running could replace the files of this node's successor.
+        let _ = tokio::time::timeout(HUNG_FILE_SYSTEM, self.env.finish_blocking_work()).await;
         self.file_locks.release();
     }
 }

@@ -19,13 +19,13 @@ pub(crate) type Dial = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<Box<d
 impl Env {
     /// Sets the network of a simulated environment. Only the first call has an effect.
     pub(crate) fn set_service_network(&self, dial: Dial) {
-        if let Some(simulated) = &self.0 {
+        if let Some(simulated) = &self.simulated {
             let _ = simulated.service_network.set(dial);
         }
     }
 
     /// Returns the simulated network, or `None` if services use real sockets.
     pub(crate) fn service_network(&self) -> Option<Dial> {
-        self.0.as_ref()?.service_network.get().cloned()
+        self.simulated.as_ref()?.service_network.get().cloned()
     }
 }

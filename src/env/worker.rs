@@ -18,7 +18,7 @@ pub(crate) struct Worker(Option<(Handle, oneshot::Sender<()>)>);
 impl Worker {
     /// Starts a worker whose thread has this name.
     pub(crate) fn start(env: &Env, name: String) -> io::Result<Self> {
-        if env.0.is_some() {
+        if env.simulated.is_some() {
             return Ok(Self(None));
         }
         let (stop, stopped) = oneshot::channel::<()>();
@@ -42,7 +42,7 @@ impl Env {
         name: String,
         main: impl FnOnce() -> F + Send + 'static,
     ) -> io::Result<()> {
-        if self.0.is_some() {
+        if self.simulated.is_some() {
             task::spawn_local(main());
             return Ok(());
         }
