@@ -41,6 +41,7 @@
 //! * A member with missing or incompatible versions is rejected individually. memberlist rejects the whole exchange, so
 //!   one bad entry blocks every join. Annulus does that only if the exchanging peer itself is incompatible.
 //! * A probe or suspicion that expires while this node is stalled accuses no member before queued packets are read.
+//! * A suspicion expects no confirmations from members that have left.
 //! * Helpers send their nack before the requester's probe ends, not after.
 //! * A member that announces a stale incarnation is sent the suspect or dead message about it, so that it can refute. A
 //!   member that receives an accusation it has already refuted announces itself again.

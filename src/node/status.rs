@@ -119,6 +119,16 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl RingStatus {
+    /// Returns whether most instances look dead, which suggests that the node is cut off. Instances that have stopped
+    /// in order do not count.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_mostly_dead(&self) -> bool {
+        let healthy = self.instances.iter().filter(|one| one.healthy);
+        let dead = self.instances.iter().filter(|one| !one.healthy && one.state != InstanceState::Leaving);
+        dead.count() > healthy.count()
+    }
+
     pub(super) fn of(name: &str, snapshot: &Snapshot, own: Option<OwnInstance>, now: Now) -> Self {
         let ownership = snapshot.ownership().into_iter().collect_map();
         let instances = snapshot.heartbeats().map(|(instance, heartbeat)| InstanceStatus {

@@ -292,8 +292,7 @@ struct ForgetReport {
     warning: Option<String>,
 }
 
-/// Removes all unhealthy instances from the ring. Unless forced, fails if more than half are unhealthy, because that
-/// suggests that the queried node is cut off from the others.
+/// Removes all unhealthy instances from the ring. Unless forced, fails if the queried node may be cut off.
 async fn forget_unhealthy(
     client: &Client,
     output: Format,
@@ -307,7 +306,7 @@ async fn forget_unhealthy(
     let all = ring.instances.len();
     let plan = || format!("{}\n{dead} of {all} instances of ring {}", table(unhealthy()).into_text(), escape(name));
     let instances: Vec<String> = unhealthy().map(|instance| instance.id.clone()).collect();
-    let is_allowed = force || dead * 2 <= all;
+    let is_allowed = force || !ring.is_mostly_dead();
     if dry_run {
         let condition = if is_allowed { "" } else { " with --force" };
         return output.print(&ForgetReport { forgotten: false, instances, warning: None }, || {

@@ -202,6 +202,9 @@ impl Rules {
             member.since = now;
         })?;
         self.suspicions.end(&dead.node, shared);
+        if is_leave {
+            self.suspicions.member_left(shared);
+        }
         shared.effects.stats.dead_accepted += 1;
         shared.broadcast_member(dead.node.clone(), &Message::Dead(dead));
         let event = if is_leave { MemberEvent::Left } else { MemberEvent::Failed };

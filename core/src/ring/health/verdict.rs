@@ -387,16 +387,15 @@ fn has_just_stopped(one: &RingInstance, last: Heartbeat, timeout: Duration, now:
     one.state == InstanceState::Leaving && now.unix_secs().abs_diff(last.timestamp) <= timeout.as_secs()
 }
 
-/// Returns whether no heartbeats arrive, and those of several instances ended at about the same time. This holds
-/// from the first expiry on, while the other instances still count as alive.
+/// Returns whether no heartbeats arrive, and those of several instances that are not LEAVING ended at about the same
+/// time. This holds from the first expiry on, while the other instances still count as alive.
 fn stopped_together(snapshot: &Snapshot, now: Now) -> bool {
     let window = i64::try_from(snapshot.options().heartbeat_timeout.as_secs() / 2).unwrap_or(i64::MAX);
     let valid = || snapshot.heartbeats().filter(|(_, last)| !last.dated_ahead);
     let Some(newest) = valid().map(|(_, last)| last.timestamp).max() else { return false };
-    let latest = || valid().filter(|(_, last)| newest.saturating_sub(last.timestamp) <= window);
-    now.unix_secs().saturating_sub(newest) > window
-        && latest().count() > 1
-        && latest().any(|(one, last)| !last.fresh && one.state != InstanceState::Leaving)
+    let staying = || valid().filter(|(one, _)| one.state != InstanceState::Leaving);
+    let latest = || staying().filter(|(_, last)| newest.saturating_sub(last.timestamp) <= window);
+    now.unix_secs().saturating_sub(newest) > window && latest().count() > 1 && latest().any(|(_, last)| !last.fresh)
 }
 
 fn dead_instance(one: &RingInstance, last: Heartbeat, now: Now) -> DeadInstance {

@@ -12,6 +12,9 @@
 //! removed only if at least as many were heard from later. The ring's own timestamps show that, so a restarted node
 //! comes to the same result. An instance that left in order needs no such evidence.
 //!
+//! An instance that has stopped in order is no sign of a fault, so it counts neither among the silent instances nor
+//! towards the size of the ring.
+//!
 //! No instance is removed while local heartbeats fail, or for a heartbeat timeout afterwards. Neither is one while no
 //! heartbeat arrives although an instance's member may be alive, or while the node's network loses updates.
 
@@ -68,7 +71,7 @@ pub struct DeferredRemovals {
     pub count: usize,
     /// The number of instances with a recent heartbeat, including this one.
     pub fresh: usize,
-    /// The number of instances in the ring, including this one.
+    /// The number of instances in the ring that have not stopped in order, including this one.
     pub all: usize,
     /// The reason. If the instances have different ones, this is the greatest.
     pub reason: Deferral,
@@ -95,6 +98,8 @@ struct Other {
     /// Whether gossip or a long silence has confirmed its death.
     is_gone: bool,
     has_left: bool,
+    /// Whether gossip or a heartbeat timeout of silence has confirmed that its leave has ended.
+    has_stopped: bool,
 }
 
 impl Forget {
@@ -105,15 +110,16 @@ impl Forget {
         let entries = desc.live().filter(|(id, _)| ***id != *own);
         let mut others: Vec<Other> = entries.map(|(id, entry)| self.evaluate(id, entry, horizon, clock)).collect();
         others.sort_by_key(|other| other.age);
-        let fresh = 1 + others.iter().filter(|other| other.is_fresh).count();
-        let all = 1 + others.len();
+        let staying: Vec<&Other> = others.iter().filter(|other| !other.has_stopped).collect();
+        let fresh = 1 + staying.iter().filter(|other| other.is_fresh).count();
+        let all = 1 + staying.len();
 
         let mut forgotten = Vec::new();
         let mut held = BTreeMap::new();
         for other in others.iter().filter(|other| other.is_long_dead) {
             let deferral = if self.lacks_contact {
                 Deferral::NoContact
-            } else if self.is_in_gossip && !other.has_left && self.is_outnumbered_by(other, &others) {
+            } else if self.is_in_gossip && !other.has_left && self.is_outnumbered_by(other, &others, &staying) {
                 // The survivors may not have had time for a heartbeat that counts.
                 if other.age <= secs(self.timeout).saturating_mul(2) {
                     continue;
@@ -145,26 +151,30 @@ impl Forget {
         let age = clock.saturating_sub(entry.timestamp).max(secs(seen.silence));
         let is_ahead = horizon.is_ahead(entry.timestamp);
         let is_gone = seen.departure.is_some() || seen.silence > self.max_silence;
+        let has_left = match seen.departure {
+            Some(departure) => departure == Departure::Left,
+            None => entry.state == InstanceState::Leaving,
+        };
         Other {
             id: id.clone(),
             age,
             is_fresh: !is_ahead && age <= secs(self.timeout),
             is_long_dead: age > secs(self.after) || (is_ahead && is_gone),
             is_gone,
-            has_left: match seen.departure {
-                Some(departure) => departure == Departure::Left,
-                None => entry.state == InstanceState::Leaving,
-            },
+            has_left,
+            has_stopped: has_left && (seen.departure.is_some() || seen.silence > self.timeout),
         }
     }
 
     /// Returns whether more instances fell silent within a heartbeat timeout of `dead` than were heard from later,
-    /// counting this one. `others` is sorted by age.
-    fn is_outnumbered_by(&self, dead: &Other, others: &[Other]) -> bool {
-        let window = secs(self.timeout);
-        let later = others.partition_point(|other| other.age < dead.age.saturating_sub(window));
-        let together = others.partition_point(|other| other.age <= dead.age.saturating_add(window)) - later;
-        together > later + 1
+    /// counting this one. Both lists are sorted by age.
+    fn is_outnumbered_by(&self, dead: &Other, others: &[Other], staying: &[&Other]) -> bool {
+        let youngest = dead.age.saturating_sub(secs(self.timeout));
+        let oldest = dead.age.saturating_add(secs(self.timeout));
+        let later = others.partition_point(|other| other.age < youngest);
+        let first = staying.partition_point(|other| other.age < youngest);
+        let end = staying.partition_point(|other| other.age <= oldest);
+        end - first > later + 1
     }
 }
 

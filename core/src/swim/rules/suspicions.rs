@@ -3,6 +3,9 @@
 //! A single accuser may be wrong or slow itself, so the timeout starts long. Each confirmation from another member
 //! shortens it, down to a minimum that leaves time for a refutation to spread.
 //!
+//! A member that has left confirms nothing, and does not count towards the cluster's size. A dead one still does,
+//! because this node may be the one that is cut off.
+//!
 //! Sources: SWIM §4.2; Lifeguard, "LHA-Suspicion"; memberlist v0.6.0, suspicion.go, `newSuspicion`, `Confirm` and
 //! `remainingSuspicionTime`.
 
@@ -11,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use crate::swim::shared::Shared;
 use crate::swim::timers::{Timer, TimerId, Timers};
-use crate::wire::message::{Dead, NodeName};
+use crate::wire::message::{Dead, MemberState, NodeName};
 
 /// The active suspicions, by the suspect's name.
 #[derive(Debug, Default)]
@@ -32,6 +35,18 @@ impl Suspicions {
     pub(crate) fn confirm(&mut self, name: &NodeName, from: &NodeName, shared: &mut Shared) -> bool {
         let suspicion = self.running.get_mut(name);
         suspicion.is_some_and(|suspicion| suspicion.confirm(from, &mut shared.effects.timers, name))
+    }
+
+    /// Shortens the suspicions that expect more confirmations than the members can give after a leave.
+    pub(crate) fn member_left(&mut self, shared: &mut Shared) {
+        if self.running.is_empty() {
+            return;
+        }
+        let needed = Bounds::of(shared).needed;
+        for (name, suspicion) in self.running.iter_mut().filter(|(_, suspicion)| needed < suspicion.bounds.needed) {
+            suspicion.bounds.needed = needed;
+            suspicion.reschedule(&mut shared.effects.timers, name);
+        }
     }
 
     /// Extends a suspicion whose timer has just fired.
@@ -69,7 +84,7 @@ struct Bounds {
 impl Bounds {
     fn of(shared: &Shared) -> Self {
         let config = &shared.config;
-        let members = shared.members.len();
+        let members = shared.members.iter().filter(|member| member.state != MemberState::Left).count();
         // A node that never probes still gives suspects time to refute.
         let unit = if config.probe_interval.is_zero() { Duration::from_secs(1) } else { config.probe_interval };
         let min = min_timeout(config.suspicion_mult, members, unit);
@@ -83,7 +98,7 @@ pub(super) fn longest_timeout(shared: &Shared) -> Duration {
     Bounds::of(shared).max
 }
 
-/// One active suspicion and its timer. The bounds of the timeout are fixed when it starts.
+/// One active suspicion and its timer. The shortest and the longest timeout are fixed when it starts.
 #[derive(Debug)]
 struct Suspicion {
     start: Instant,
@@ -109,9 +124,13 @@ impl Suspicion {
             return false;
         }
         self.accusers.push(from.clone());
+        self.reschedule(timers, name);
+        true
+    }
+
+    fn reschedule(&mut self, timers: &mut Timers, name: &NodeName) {
         timers.cancel(self.timer);
         self.timer = timers.schedule(self.deadline(), Timer::Suspicion(name.clone()));
-        true
     }
 
     fn deadline(&self) -> Instant {

@@ -192,6 +192,26 @@ fn a_suspect_dies_when_its_time_is_over_and_sooner_when_others_confirm() {
     }
 }
 
+#[test]
+fn a_suspicion_waits_for_dead_members_but_not_for_those_that_have_left() {
+    for (has_left, seconds) in [(true, 4), (false, 24)] {
+        for is_suspected_first in [false, true] {
+            let mut one = One::new();
+            for host in 2..7 {
+                one.packet(Message::Alive(alive(&format!("n{host}"), host, 1)));
+            }
+            if is_suspected_first {
+                one.suspect("n2", "n3", 1);
+            }
+            for name in ["n4", "n5", "n6"] {
+                one.dead(name, if has_left { name } else { "n3" }, 1);
+            }
+            one.suspect("n2", "n3", 1);
+            assert_eq!(dies_after(&mut one, "n2").as_secs(), seconds, "{has_left}, {is_suspected_first}");
+        }
+    }
+}
+
 /// Returns how long it takes until `name` is declared dead, if nothing else happens.
 fn dies_after(one: &mut One, name: &str) -> Duration {
     let start = one.now;

@@ -46,7 +46,7 @@ pub(crate) async fn confirmation(call: &Call, ring: &RingHandle, status: &RingSt
                 strong { (percent(moved.share_to_copy)) } " of the replicas will move, in "
                 (count(moved.ranges, "range")) "."
             }
-            @if unhealthy && ids.len() * 2 > status.instances.len() {
+            @if unhealthy && status.is_mostly_dead() {
                 p { strong.bad { "▲ " } "Most instances look unhealthy, so this node itself may be cut off." }
             }
             @if living { p { strong.bad { "▲ " } "A live instance registers again with its next heartbeat." } }

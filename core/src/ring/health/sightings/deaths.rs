@@ -143,8 +143,8 @@ impl Deaths {
         Some(Death { is_predecessor: death.is_predecessor || is_replaced, ..death }.confirmed(entry, now.mono))
     }
 
-    /// Returns the instances that lookups skip. There are none if more have died within the last heartbeat timeout than
-    /// are alive, because this node is then probably cut off.
+    /// Returns the instances that lookups skip. If more have failed within the last heartbeat timeout than are alive,
+    /// this node is probably cut off, and skips only those that have left.
     fn to_skip(
         &self,
         desc: &Desc,
@@ -156,22 +156,26 @@ impl Deaths {
         if self.by_id.is_empty() {
             return skipped;
         }
-        let mut recent_deaths = 0_usize;
+        let mut failed = BTreeMap::new();
+        let mut recent_failures = 0_usize;
         let mut alive = 0_usize;
         for (id, entry) in desc.live() {
             let stands = |death: &&Death| {
                 death.last_absent == now && !death.is_predecessor && entry.timestamp <= death.timestamp
             };
             match self.by_id.get(id).filter(stands) {
-                Some(death) => {
-                    recent_deaths += usize::from(now.saturating_duration_since(death.member.since) <= timeout);
+                Some(death) if death.member.verdict == MemberVerdict::Left => {
                     skipped.insert(id.clone(), death.timestamp);
+                }
+                Some(death) => {
+                    recent_failures += usize::from(now.saturating_duration_since(death.member.since) <= timeout);
+                    failed.insert(id.clone(), death.timestamp);
                 }
                 None => alive += usize::from(age(id, entry.timestamp).is_some_and(|age| age <= timeout)),
             }
         }
-        if recent_deaths > alive {
-            skipped.clear();
+        if recent_failures <= alive {
+            skipped.append(&mut failed);
         }
         skipped
     }

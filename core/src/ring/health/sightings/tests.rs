@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::clock::Now;
-use crate::ring::health::membership::MemberVerdict::{Alive, Failed, Replaced, Suspected};
+use crate::ring::health::membership::MemberVerdict::{Alive, Failed, Left, Replaced, Suspected};
 use crate::ring::health::membership::{MemberStatus, MemberVerdict};
 use crate::ring::{HealthClock, Instance, Operation, RingOptions, Snapshot};
 
@@ -216,6 +216,27 @@ fn only_a_majority_of_recent_deaths_means_that_this_node_is_cut_off() {
         watcher.gossip("a", Failed);
         assert_eq!(watcher.pass(1), is_cut_off);
     }
+}
+
+#[test]
+fn a_leave_does_not_mean_that_this_node_is_cut_off() {
+    let mut watcher = Watcher::new();
+    watcher.beating = vec!["c"];
+    watcher.gossip("b", Left);
+    watcher.gossip("a", Failed);
+    assert!(!watcher.pass(1));
+    assert!(!watcher.snapshot.is_healthy("b", Operation::Write));
+}
+
+#[test]
+fn a_node_that_is_cut_off_still_skips_an_instance_that_has_left() {
+    let mut watcher = Watcher::new();
+    watcher.beating.clear();
+    watcher.gossip("a", Left);
+    watcher.gossip("b", Failed);
+    watcher.gossip("c", Failed);
+    assert!(!watcher.pass(1));
+    assert!(watcher.snapshot.is_healthy("b", Operation::Write));
 }
 
 #[test]

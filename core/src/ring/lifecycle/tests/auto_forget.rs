@@ -168,3 +168,21 @@ fn a_majority_that_leaves_in_order_is_forgotten() {
     live(&mut world, &[], 130);
     assert_eq!(forgotten(&world, &others), 3);
 }
+
+#[test]
+fn instances_that_stopped_in_order_do_not_delay_the_removal_of_a_crashed_one() {
+    let stopped = ["b", "c", "d", "e"];
+    let members = [&stopped.map(|id| (id, MemberVerdict::Left))[..], &[("a", Failed)]].concat();
+    // Without members, only the state LEAVING shows the stop.
+    for (holds_ring, members) in [(true, &members[..]), (true, &[]), (false, &[])] {
+        let mut world = forgetful(&[&stopped[..], &["a", "x"]].concat());
+        live(&mut world, &[&stopped[..], &["x"]].concat(), 25);
+        for id in stopped {
+            let entry = Instance { state: Leaving, ..world.store.instances[id].clone() };
+            world.store.instances.insert(id.into(), entry);
+        }
+        gossip(&mut world, holds_ring, members);
+        live(&mut world, &["x"], 97);
+        assert_eq!(forgotten(&world, &["a"]), 1, "{holds_ring}, {members:?}");
+    }
+}
