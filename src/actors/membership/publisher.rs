@@ -111,7 +111,9 @@ impl Publisher {
 
     /// Publishes the complete current state.
     pub(super) fn publish(&mut self, swim: &Swim) {
-        if swim.changes() != self.published.0 {
+        let previous = Arc::clone(&self.list);
+        let has_changed = swim.changes() != self.published.0;
+        if has_changed {
             let mut list = swim.members();
             list.sort_unstable_by(|a, b| a.name.cmp(&b.name));
             self.list = list.into();
@@ -158,6 +160,9 @@ impl Publisher {
             heard_labels: Arc::clone(swim.heard_labels()),
             foreign_labels: swim.foreign_labels().clone(),
         }));
+        if has_changed && !departed(&previous).eq(departed(&self.list)) {
+            self.shared.departures.send_replace(());
+        }
         *self.shared.had_left.lock() = Some(swim.has_left());
     }
 
@@ -195,4 +200,9 @@ impl Publisher {
         }
         self.logged.0 = refused;
     }
+}
+
+/// Returns the members that are dead or have left.
+fn departed(list: &[Arc<Member>]) -> impl Iterator<Item = &Arc<Member>> {
+    list.iter().filter(|member| !member.is_live())
 }

@@ -44,6 +44,8 @@ pub(crate) struct MembershipShared {
     /// Memory budget for peers' states and updates that are queued for the store.
     pub(crate) states: ByteBudget,
     pub(crate) members: Arc<ArcSwap<Members>>,
+    /// Signals that a member in `members` has died, left or returned.
+    pub(crate) departures: watch::Sender<()>,
     /// The members that count towards a majority.
     pub(crate) census: Mutex<Census>,
     /// Whether some members do not support the compact encoding. Read by the store.

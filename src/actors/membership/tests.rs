@@ -115,6 +115,7 @@ fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Membe
         streams: actix::Context::<TransportActor>::new().address().recipient(),
         store: super::shared::StoreRecipients::of(&actix::Context::<Gossip>::new().address()),
         had_left: Mutex::new(None),
+        departures: watch::Sender::new(()),
         census: Mutex::default(),
         join_members: Vec::new(),
         rejoin_members: Vec::new(),

@@ -24,6 +24,7 @@ use annulus_core::ring::health::clock::READ_INTERVAL;
 use annulus_core::ring::health::late_heartbeats::late_instances;
 use annulus_core::ring::{Desc, Instance, Snapshot};
 use annulus_core::shared_map::Change;
+use futures_util::stream;
 
 use self::clock_skew::ClockSkewDetector;
 use self::members::RingMembers;
@@ -34,7 +35,7 @@ use super::other_name;
 use crate::actors::diagnostics::events::NodeEvent;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-use crate::actors::protocol::{RefreshHealth, RingObserved, drillable};
+use crate::actors::protocol::{MembersChanged, RefreshHealth, RingObserved, drillable};
 
 /// While the store is unreachable, the watcher reads the key to find the cause. This is both the timeout of that read
 /// and the interval between reads.
@@ -227,6 +228,12 @@ impl Actor for RingWatcher {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.add_stream(self.shared.source.watch(&self.shared.key));
+        if let Some(departures) = self.shared.departures.clone() {
+            ctx.add_message_stream(stream::unfold(departures, |mut departures| async move {
+                departures.changed().await.ok()?;
+                Some((MembersChanged, departures))
+            }));
+        }
         self.set_timer(ctx);
     }
 }
@@ -309,6 +316,15 @@ impl Handler<RefreshHealth> for RingWatcher {
     type Result = ();
 
     fn handle(&mut self, _: RefreshHealth, ctx: &mut Self::Context) {
+        self.publish_again(ctx);
+    }
+}
+
+impl Handler<MembersChanged> for RingWatcher {
+    type Result = ();
+
+    fn handle(&mut self, _: MembersChanged, ctx: &mut Self::Context) {
+        self.shared.sightings.lock().members_changed();
         self.publish_again(ctx);
     }
 }

@@ -262,6 +262,7 @@ pub(super) fn start_gossip(
         streams: transport_context.address().recipient(),
         store: StoreRecipients::of(&gossip),
         had_left: Mutex::new(None),
+        departures: watch::Sender::new(()),
         census: Mutex::default(),
         join_members: config.memberlist.join_members.clone(),
         rejoin_members: config.memberlist.rejoin_seed_nodes.clone(),

@@ -102,6 +102,7 @@ pub(super) fn start_ring(
         clock: clock.clone(),
         heartbeat: heartbeat_context.as_ref().map(|context| context.address().recipient()),
         members: members.cloned(),
+        departures: gossip.map(|gossip| gossip.departures.subscribe()),
         watcher: watcher_context.address().recipient(),
     };
     let shared =
@@ -177,6 +178,7 @@ fn start_shadow(
         heartbeat: None,
         // Use the same member list as the primary's ring. Otherwise a dead member would make their lookups differ.
         members: members.cloned(),
+        departures: None,
         watcher: context.address().recipient(),
     };
     let key = config.kv.full_key(&ring.key);

@@ -65,6 +65,11 @@ impl Sightings {
         }
     }
 
+    /// Records that a member has died, left or returned. The next update then checks all instances.
+    pub const fn members_changed(&mut self) {
+        self.checked = None;
+    }
+
     /// Updates the tracker. Call this on every ring change and once a second.
     ///
     /// Each call checks the entries that changed. It visits the whole ring once a second, and after a jump of `time`.
@@ -73,6 +78,9 @@ impl Sightings {
         let seen = std::mem::replace(&mut self.seen, desc.clone());
         let mut has_changed = self.ages.skip_to(time.skipped_ms, &seen);
         for change in desc.changes_since(&seen) {
+            if self.deaths.skips(change.key) {
+                self.checked = None;
+            }
             let after = change.after.filter(|entry| !entry.state.is_left());
             self.ages.record(change.key, after.map(|entry| entry.timestamp), now, members);
             if let Some((old, new)) = change.before.zip(after)

@@ -77,6 +77,8 @@ pub(crate) struct RingShared {
     pub(crate) heartbeat: Option<Recipient<RingObserved>>,
     /// The gossip members. `None` if the node does not gossip.
     pub(crate) members: Option<Arc<ArcSwap<Members>>>,
+    /// Signals that a member has died, left or returned. `None` if lookups do not depend on that.
+    pub(super) departures: Option<watch::Receiver<()>>,
     /// The watcher itself, so that the heartbeat actor can trigger a health evaluation.
     pub(crate) watcher: Recipient<RefreshHealth>,
 }
@@ -94,6 +96,7 @@ pub(crate) struct RingLinks {
     pub(crate) clock: ClockOffset,
     pub(crate) heartbeat: Option<Recipient<RingObserved>>,
     pub(crate) members: Option<Arc<ArcSwap<Members>>>,
+    pub(crate) departures: Option<watch::Receiver<()>>,
     pub(crate) watcher: Recipient<RefreshHealth>,
 }
 
@@ -116,6 +119,7 @@ impl RingShared {
             clock,
             heartbeat,
             members,
+            departures,
             watcher,
         } = links;
         let env = events.env().clone();
@@ -149,6 +153,7 @@ impl RingShared {
             clock,
             heartbeat,
             members,
+            departures: departures.filter(|_| heeds_deaths),
             watcher,
         })
     }

@@ -20,6 +20,9 @@ const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(60);
 /// How much later than a heartbeat's timestamp the announcement of the same process can arrive.
 const ANNOUNCEMENT_DELAY: Duration = Duration::from_secs(2);
 
+/// How long after the death of a member its last heartbeat can still arrive. A crash can be noticed sooner than that.
+const HEARTBEAT_DELAY: Duration = Duration::from_secs(2);
+
 /// How long an instance must send heartbeats without a live member to count as only sending. After a restart, a
 /// heartbeat can arrive just before the member's announcement.
 const MIN_SENDING: Duration = Duration::from_secs(5);
@@ -48,8 +51,10 @@ struct Death {
 impl Death {
     /// Records that the member is still dead or missing.
     fn confirmed(self, entry: &Instance, now: Instant) -> Self {
-        let is_sending = self.timestamp < entry.timestamp && !self.is_predecessor;
-        Self { sending_since: self.sending_since.or(is_sending.then_some(now)), last_absent: now, ..self }
+        let is_new = self.sending_since.is_none() && now.saturating_duration_since(self.member.since) < HEARTBEAT_DELAY;
+        let timestamp = if is_new { self.timestamp.max(entry.timestamp) } else { self.timestamp };
+        let is_sending = timestamp < entry.timestamp && !self.is_predecessor;
+        Self { timestamp, sending_since: self.sending_since.or(is_sending.then_some(now)), last_absent: now, ..self }
     }
 
     fn is_on_probation(&self, now: Instant) -> bool {
@@ -178,6 +183,11 @@ impl Deaths {
             skipped.append(&mut failed);
         }
         skipped
+    }
+
+    /// Returns whether lookups skip the instance.
+    pub(super) fn skips(&self, id: &str) -> bool {
+        self.skipped.contains_key(id)
     }
 
     /// Returns whether lookups skip the instance in spite of this heartbeat.

@@ -93,10 +93,16 @@ impl Watcher {
                     self.beat(id, 0);
                 }
             }
-            let time = self.clock.read(self.now);
-            self.sightings.update(&self.desc, time, &self.members);
-            self.snapshot = self.snapshot.with_times(&self.desc, time.at, self.now.unix, &self.sightings);
+            self.update();
         }
+        self.snapshot.is_healthy("a", Operation::Write)
+    }
+
+    /// Returns whether `a` is healthy after an update.
+    fn update(&mut self) -> bool {
+        let time = self.clock.read(self.now);
+        self.sightings.update(&self.desc, time, &self.members);
+        self.snapshot = self.snapshot.with_times(&self.desc, time.at, self.now.unix, &self.sightings);
         self.snapshot.is_healthy("a", Operation::Write)
     }
 
@@ -192,6 +198,18 @@ fn every_death_counts_until_a_heartbeat_or_gossip_contradicts_it() {
         watcher.gossip("a", Alive);
         assert!(watcher.pass(1));
     }
+}
+
+#[test]
+fn a_death_counts_at_once_although_it_overtakes_the_last_heartbeat() {
+    let mut watcher = Watcher::new();
+    watcher.gossip("a", Failed);
+    watcher.sightings.members_changed();
+    assert!(!watcher.update());
+    watcher.beat("a", 30);
+    assert!(!watcher.update() && !watcher.pass(5));
+    watcher.beat("a", 30);
+    assert!(watcher.update());
 }
 
 #[test]
