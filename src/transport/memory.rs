@@ -4,6 +4,9 @@
 //! when configured to. Faults behave as on a real network: packets disappear without an error, connection attempts hang
 //! until their deadline, and open streams stall until the network heals.
 //!
+//! A closed endpoint is a process that has ended: its port refuses connections. For a host that has died, first call
+//! [`MemoryNetwork::set_down`].
+//!
 //! ```
 //! use annulus::internal::transport::{MemoryNetwork, Transport};
 //!
@@ -60,6 +63,10 @@ struct Hub {
     packets_blocked: HashSet<SocketAddr>,
     /// The blocked directions, as pairs of sender and receiver.
     cut: HashSet<(SocketAddr, SocketAddr)>,
+    /// The directions that a firewall rejects, as pairs of sender and receiver.
+    rejected: HashSet<(SocketAddr, SocketAddr)>,
+    /// The idle timeouts of the proxies, by the address behind them.
+    proxies: HashMap<SocketAddr, Duration>,
     /// One-way delays by address pair. Each pair is stored as both `(a, b)` and `(b, a)`.
     delays: HashMap<(SocketAddr, SocketAddr), Duration>,
     /// The bandwidth limits by sending address.
@@ -163,9 +170,33 @@ impl MemoryNetwork {
         });
     }
 
-    /// Removes all partitions. Addresses that are down, delays and packet loss are not affected.
+    /// Puts a rejecting firewall between the addresses in `one` and those in `other`. It refuses connections, drops
+    /// packets, and resets an open stream when that is next used.
+    pub fn reject(&self, one: &[SocketAddr], other: &[SocketAddr]) {
+        let mut hub = self.hub.lock();
+        for a in one.iter().copied().map(canonical) {
+            for b in other.iter().copied().map(canonical) {
+                hub.rejected.extend([(a, b), (b, a)]);
+            }
+        }
+    }
+
+    /// Puts a proxy in front of an address, or removes it. The proxy closes each new stream once that has been idle for
+    /// `idle_timeout`. If no endpoint has the address, the proxy accepts a connection and then closes it.
+    pub fn set_proxy(&self, addr: SocketAddr, idle_timeout: Option<Duration>) {
+        let mut hub = self.hub.lock();
+        match idle_timeout {
+            Some(timeout) => hub.proxies.insert(canonical(addr), timeout),
+            None => hub.proxies.remove(&canonical(addr)),
+        };
+    }
+
+    /// Removes all partitions and firewalls. Addresses that are down, proxies, delays and packet loss are not affected.
     pub fn heal(&self) {
-        self.change_faults(|hub| hub.cut.clear());
+        self.change_faults(|hub| {
+            hub.cut.clear();
+            hub.rejected.clear();
+        });
     }
 
     /// Drops the fraction `part` of all packets (0 is none, 1 is all), chosen pseudo-randomly from `seed`. Streams are
@@ -255,6 +286,10 @@ impl Hub {
         !self.down.contains(&from) && !self.down.contains(&to) && !self.cut.contains(&(from, to))
     }
 
+    fn rejects(&self, from: SocketAddr, to: SocketAddr) -> bool {
+        self.rejected.contains(&(from, to))
+    }
+
     fn delay(&self, from: SocketAddr, to: SocketAddr) -> Duration {
         self.delays.get(&(from, to)).copied().unwrap_or_default()
     }
@@ -308,7 +343,8 @@ impl MemoryTransport {
         let (receiver, delay) = {
             let mut hub = self.network.hub.lock();
             let lost = hub.loss.as_mut().is_some_and(Loss::next);
-            let arrives = !lost && hub.reaches(*from, to) && !hub.packets_blocked.contains(&to);
+            let is_blocked = hub.rejects(*from, to) || hub.packets_blocked.contains(&to);
+            let arrives = !lost && !is_blocked && hub.reaches(*from, to);
             (hub.endpoints.get(&to).filter(|_| arrives).cloned(), hub.delay(*from, to))
         };
         // As with UDP, the sender gets no error if there is no receiver.
@@ -330,10 +366,18 @@ impl MemoryTransport {
 
     async fn open_stream(&self, to: SocketAddr) -> io::Result<MemoryStream> {
         let to = canonical(to);
-        let OpenedLink { local, remote, source } = self.network.open_link(self.endpoint.addr, to).await;
-        let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-        let listener = self.network.hub.lock().endpoints.get(&to).cloned().ok_or_else(refused)?;
-        listener.backlog.try_send((remote, source)).map_err(|_| refused())?;
+        let OpenedLink { mut local, remote, source } = self.network.open_link(self.endpoint.addr, to).await;
+        let hub = self.network.hub.lock();
+        if hub.rejects(self.endpoint.addr, to) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        let listener = hub.endpoints.get(&to);
+        let is_accepted = listener.is_some_and(|listener| listener.backlog.try_send((remote, source)).is_ok());
+        match hub.proxies.get(&to) {
+            Some(idle_timeout) => local.close_when_idle(*idle_timeout),
+            None if !is_accepted => return Err(io::ErrorKind::ConnectionRefused.into()),
+            None => {}
+        }
         Ok(local)
     }
 }

@@ -30,6 +30,14 @@ pub(crate) struct MemoryStream {
     incoming: Arc<Mutex<Transit>>,
     outgoing: Arc<Mutex<Transit>>,
     arrival: Option<Pin<Box<Sleep>>>,
+    idle: Option<IdleTimer>,
+}
+
+/// A proxy's timer for a stream without traffic.
+#[derive(Debug)]
+struct IdleTimer {
+    timeout: Duration,
+    expiry: Pin<Box<Sleep>>,
 }
 
 /// The numbers of bytes written and read in one direction of a stream, and the delays that still apply to them.
@@ -79,36 +87,47 @@ impl MemoryStream {
         let (there, back) = <(Arc<Mutex<Transit>>, Arc<Mutex<Transit>>)>::default();
         let end = |pipe, local, remote, incoming, outgoing| {
             let hub = hub.clone();
-            Self { pipe, hub, local, remote, delay, incoming, outgoing, arrival: None }
+            Self { pipe, hub, local, remote, delay, incoming, outgoing, arrival: None, idle: None }
         };
         (end(near, from, to, back.clone(), there.clone()), end(far, to, from, there, back))
     }
 
-    fn poll_link(&mut self, cx: &Context<'_>) -> Poll<()> {
-        let mut hub = self.hub.lock();
-        self.delay = hub.delay(self.local, self.remote);
-        hub.poll_link(self.local, self.remote, cx)
+    /// Makes reads return EOF once the stream has had no traffic for `timeout`.
+    pub(super) fn close_when_idle(&mut self, timeout: Duration) {
+        self.idle = Some(IdleTimer { timeout, expiry: Box::pin(tokio::time::sleep(timeout)) });
     }
-}
 
-impl AsyncRead for MemoryStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
-        ready!(this.poll_link(cx));
-        let mut transit = this.incoming.lock();
+    fn restart_idle_timer(&mut self) {
+        if let Some(IdleTimer { timeout, expiry }) = &mut self.idle {
+            expiry.as_mut().reset(Instant::now() + *timeout);
+        }
+    }
+
+    fn poll_link(&mut self, cx: &Context<'_>) -> Poll<io::Result<()>> {
+        let mut hub = self.hub.lock();
+        if hub.rejects(self.local, self.remote) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        }
+        self.delay = hub.delay(self.local, self.remote);
+        hub.poll_link(self.local, self.remote, cx).map(Ok)
+    }
+
+    /// Reads the data whose delay has passed.
+    fn poll_arrived(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let mut transit = self.incoming.lock();
         while let Some((_, due)) = transit.holds.front().copied().filter(|(offset, _)| *offset <= transit.read) {
             if due > Instant::now() {
-                ready!(this.arrival.insert(Box::pin(tokio::time::sleep_until(due))).as_mut().poll(cx));
+                ready!(self.arrival.insert(Box::pin(tokio::time::sleep_until(due))).as_mut().poll(cx));
             }
             transit.holds.pop_front();
         }
         let before = buf.filled().len();
         match transit.holds.front() {
-            None => ready!(Pin::new(&mut this.pipe).poll_read(cx, buf))?,
+            None => ready!(Pin::new(&mut self.pipe).poll_read(cx, buf))?,
             Some((offset, _)) => {
                 let limit = usize::try_from(offset - transit.read).unwrap_or(usize::MAX).min(buf.remaining());
                 let mut part = ReadBuf::new(buf.initialize_unfilled_to(limit));
-                ready!(Pin::new(&mut this.pipe).poll_read(cx, &mut part))?;
+                ready!(Pin::new(&mut self.pipe).poll_read(cx, &mut part))?;
                 let count = part.filled().len();
                 buf.advance(count);
             }
@@ -118,10 +137,24 @@ impl AsyncRead for MemoryStream {
     }
 }
 
+impl AsyncRead for MemoryStream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        ready!(this.poll_link(cx))?;
+        let read = this.poll_arrived(cx, buf);
+        if read.is_ready() {
+            this.restart_idle_timer();
+            return read;
+        }
+        this.idle.as_mut().map_or(Poll::Pending, |idle| idle.expiry.as_mut().poll(cx).map(Ok))
+    }
+}
+
 impl AsyncWrite for MemoryStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        ready!(this.poll_link(cx));
+        ready!(this.poll_link(cx))?;
+        this.restart_idle_timer();
         let mut hub = this.hub.lock();
         let mut transit = this.outgoing.lock();
         let count = ready!(Pin::new(&mut this.pipe).poll_write(cx, bytes))?;

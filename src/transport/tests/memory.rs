@@ -126,3 +126,33 @@ async fn rebound_endpoint_replaces_the_old_one_and_survives_its_drop() {
     drop(b);
     stream_pair(&a, &again).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rejecting_firewall_refuses_resets_and_drops_until_the_network_heals() {
+    let (network, a, b) = pair();
+    let (mut local, _remote) = stream_pair(&a, &b).await;
+    network.reject(&[a.local_addr()], &[b.local_addr()]);
+    let refused = b.connect(a.local_addr(), test_deadline()).await.err().unwrap();
+    assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+    assert_eq!(local.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    a.try_send_packet(b.local_addr(), b"lost").unwrap();
+    network.heal();
+    assert_eq!(waiting(&a, &b).await, 0);
+    assert!(b.connect(a.local_addr(), test_deadline()).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proxy_closes_idle_streams_and_accepts_connections_to_a_closed_endpoint() {
+    let (network, a, b) = pair();
+    network.set_proxy(b.local_addr(), Some(Duration::from_secs(5)));
+    let (mut local, _remote) = stream_pair(&a, &b).await;
+    let start = Instant::now();
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    write_all_deadline(&mut local, b"x", test_deadline()).await.unwrap();
+    assert_eq!(local.read(&mut [0]).await.unwrap(), 0);
+    assert_eq!(start.elapsed().as_secs(), 8);
+    b.close();
+    let mut local = a.connect(b.local_addr(), test_deadline()).await.unwrap();
+    assert_eq!(local.read(&mut [0]).await.unwrap(), 0);
+    assert_eq!(start.elapsed().as_secs(), 8);
+}
