@@ -30,9 +30,10 @@
 //! # Where Annulus differs from memberlist
 //!
 //! The wire format is the same. Annulus nodes announce updates to each other in user messages, and send them on request.
-//! Their traffic also carries the [tag](crate::wire::layers::tag) of the recipient's process. Otherwise only local
-//! behavior differs.
+//! They also confirm and report crashes in user messages, and their traffic carries the [tag](crate::wire::layers::tag)
+//! of the recipient's process. Otherwise only local behavior differs.
 //!
+//! * A member whose port refuses connections can be declared dead without a suspicion. `crashes` has the rules.
 //! * Incarnation numbers saturate instead of wrapping.
 //! * A dead message with a higher incarnation raises the stored one, so an old announcement cannot revive the member.
 //! * An old announcement also cannot revive a dead or left member that has been removed from the member table.
@@ -73,6 +74,7 @@
 //! | **state machines** | |
 //! | `rules` | admitting and applying alive, suspect and dead messages; suspicion timeouts |
 //! | `probing` | failure detection, responses to probes, and the local health score |
+//! | `crashes` | idle streams to other members, and the quick verdict on a process that has ended |
 //! | `gossip` | gossip rounds and broadcast queues |
 //! | `announce` | announcing updates, requesting them, and responding |
 //! | `push_pull` | full state exchanges over streams, and detecting that they stall |
@@ -92,6 +94,7 @@
 mod announce;
 mod api;
 mod config;
+mod crashes;
 mod effects;
 mod gossip;
 mod labels;
@@ -114,8 +117,9 @@ use std::time::Instant;
 
 use rand::rngs::{SmallRng, StdRng};
 
-pub use api::{ExchangeId, Input, LocalNode, MemberEvent, Output, ResumeState};
+pub use api::{ExchangeId, Input, LocalNode, MemberEvent, Output, ResumeState, WatchEnd};
 pub use config::SwimConfig;
+pub use crashes::watches::WATCH_LIFETIME;
 pub use gossip::broadcasts::{MAX_USER_QUEUE, MAX_USER_QUEUE_BYTES, retransmit_limit};
 pub use labels::by_address::HeardLabels;
 pub use labels::{ForeignLabels, MAX_FOREIGN_LABELS};
@@ -144,6 +148,9 @@ pub use crate::wire::message::UserBroadcast;
 
 use self::announce::fetch::Fetches;
 use self::announce::respond::Responses;
+use self::crashes::Crashes;
+use self::crashes::confirmations::Confirmations;
+use self::crashes::watches::Watches;
 use self::gossip::{EarlyRounds, GossipRounds};
 use self::labels::Labels;
 use self::labels::checks::LabelChecks;
@@ -176,6 +183,9 @@ pub struct Swim {
     probing: Probing,
     responder: Responder,
     reachability: ReachabilityCheck,
+    watches: Watches,
+    crashes: Crashes,
+    confirmations: Confirmations,
     gossip_rounds: GossipRounds,
     early_rounds: EarlyRounds,
     fetches: Fetches,
@@ -288,6 +298,9 @@ impl Swim {
             probing: Probing::default(),
             responder: Responder::default(),
             reachability: ReachabilityCheck::default(),
+            watches: Watches::default(),
+            crashes: Crashes::default(),
+            confirmations: Confirmations::default(),
             gossip_rounds: GossipRounds::default(),
             early_rounds: EarlyRounds::default(),
             fetches: Fetches::default(),

@@ -15,14 +15,16 @@ mod sending;
 pub(crate) mod shared;
 #[cfg(feature = "dns-srv")]
 pub(crate) mod srv;
+mod watches;
 mod zone_reports;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, StreamHandler, Supervised, WrapFuture};
 use annulus_core::swim::{
-    ContactError, Input, Member, MemberEvent, Output, Place, Reachability, ResumeState, Swim, SwimConfig,
+    ContactError, ExchangeId, Input, Member, MemberEvent, Output, Place, Reachability, ResumeState, Swim, SwimConfig,
     UnconfirmedLeave,
 };
 use annulus_core::wire::PacketOptions;
@@ -32,6 +34,7 @@ use futures_util::stream;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::sync::oneshot;
+use tokio_util::task::AbortOnDropHandle;
 
 use self::address_reports::AddressReports;
 use self::joining::Joiner;
@@ -61,6 +64,8 @@ pub(crate) struct Membership {
     timer: CoreTimer,
     /// Inbound streams waiting for a response.
     inbound: PendingReplies<Option<Bytes>>,
+    /// The tasks of the open watches.
+    watches: BTreeMap<ExchangeId, AbortOnDropHandle<()>>,
     joins: PendingReplies<JoinOutcome>,
     checks: PendingReplies<Result<LabelCheck, String>>,
     leaving: Vec<oneshot::Sender<bool>>,
@@ -112,6 +117,7 @@ impl Membership {
             swim,
             timer: CoreTimer::default(),
             inbound: PendingReplies::default(),
+            watches: BTreeMap::new(),
             joins: PendingReplies::default(),
             checks: PendingReplies::default(),
             leaving: Vec::new(),
@@ -197,6 +203,8 @@ impl Membership {
                     this.input(Input::StreamReply { exchange, result }, ctx);
                 }));
             }
+            Output::Watch { exchange, to, bytes } => self.watch(exchange, to, bytes, ctx),
+            Output::Unwatch { exchange } => drop(self.watches.remove(&exchange)),
             Output::RespondStream { exchange, bytes } => self.inbound.complete(exchange.0 & !INBOUND, bytes),
             Output::NeedUserState { exchange, room, own_types: ours, pages, .. } => {
                 ctx.spawn(self.shared.store.local_state.send(EncodeState { room, ours, pages }).into_actor(self).map(

@@ -10,6 +10,7 @@ mod one_way;
 pub(crate) mod streams;
 pub(crate) mod tls;
 pub(crate) mod transfer;
+mod watches;
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,15 +24,18 @@ use actix::{
 };
 use annulus_core::kv::gossip::transfer::is_transfer;
 use annulus_core::swim::{ContactError, ContactErrorKind};
+use annulus_core::wire::compact::is_watch;
 use annulus_core::wire::grafana::Connection;
 use annulus_core::wire::stream::MAX_STREAM;
 use annulus_core::wire::{ProcessTag, StreamMessage, StreamSide, WireError, encode_reply};
 use bytes::Bytes;
 use tokio::task::JoinError;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::one_way::{OneWayQueues, RECEIPT};
 use self::streams::{Received, StreamCounts};
+use self::watches::AcceptedWatches;
 use super::membership::keys::WireOptions;
 use super::membership::rejected_peers::RejectedPeers;
 use super::protocol::{OpenStream, StreamRequest, TransferRequest, drillable};
@@ -71,6 +75,8 @@ pub(crate) struct TransportShared {
     pub(crate) budget: ByteBudget,
     pub(crate) streams: Arc<StreamCounts>,
     pub(crate) rejected_peers: Arc<RejectedPeers>,
+    /// Cancelled when this node starts to leave the cluster.
+    pub(crate) leaving: CancellationToken,
 }
 
 impl TransportShared {
@@ -195,6 +201,7 @@ async fn receive(shared: Arc<TransportShared>) -> io::Error {
 
 /// Accepts streams until an error occurs, like [`receive`].
 async fn accept(shared: Arc<TransportShared>) -> io::Error {
+    let (watches, _close_watches) = AcceptedWatches::new(shared.leaving.clone());
     loop {
         if shared.streams.active() >= BUSY_STREAMS {
             tokio::time::sleep(BUSY_ACCEPT_DELAY).await;
@@ -205,10 +212,11 @@ async fn accept(shared: Arc<TransportShared>) -> io::Error {
         };
         let active = shared.streams.begin();
         let shared = shared.clone();
+        let watches = watches.clone();
         task::spawn_local(async move {
             let _active = active;
             let timeout = shared.stream_timeout;
-            match tokio::time::timeout(timeout, serve(&shared, stream, from)).await {
+            match tokio::time::timeout(timeout, serve(&shared, watches, stream, from)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
                     shared.streams.refuse(error.reason());
@@ -229,6 +237,7 @@ async fn accept(shared: Arc<TransportShared>) -> io::Error {
 /// operator can see that a key is missing, for example. A stream with a foreign label is closed without a response.
 async fn serve(
     shared: &TransportShared,
+    watches: AcceptedWatches,
     mut stream: Box<dyn crate::transport::Stream>,
     from: SocketAddr,
 ) -> Result<(), streams::StreamError> {
@@ -269,6 +278,7 @@ async fn serve(
     }
     let is_user_message = matches!(message, StreamMessage::User(_));
     let answer = match message {
+        StreamMessage::User(request) if is_watch(&request) => return watches.hold(stream),
         StreamMessage::User(request) if is_transfer(&request) => transfer::respond(shared, &label, request).await,
         message => {
             let request = StreamRequest { from, label, message, is_for_another };

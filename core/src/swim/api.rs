@@ -43,6 +43,17 @@ pub struct ResumeState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ExchangeId(pub u64);
 
+/// How the stream of an [`Output::Watch`] ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WatchEnd {
+    /// The peer closed the stream in order, and had sent nothing on it.
+    Closed,
+    /// The peer's port refused the connection.
+    Refused,
+    /// Any other end, such as a reset, a timeout or a response.
+    Other,
+}
+
 /// An event or command for the core.
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -58,7 +69,8 @@ pub enum Input {
     /// A peer opened a stream and sent a message. The core responds with exactly one [`Output::RespondStream`].
     ///
     /// The caller must first check the stream's [tag](crate::wire::StreamDecoder::tag). If it is another process's, a
-    /// ping becomes [`Input::PingForAnother`], and any other message is dropped.
+    /// ping becomes [`Input::PingForAnother`], and any other message is dropped. The caller also keeps the stream of a
+    /// [watch](crate::wire::compact::is_watch) open itself.
     StreamRequest {
         /// The ID of the exchange. The caller chooses it, with the top bit set.
         exchange: ExchangeId,
@@ -85,6 +97,13 @@ pub enum Input {
         exchange: ExchangeId,
         /// The reply, `None` if the peer closed the stream without one, or the error.
         result: Result<Option<StreamMessage>, ContactError>,
+    },
+    /// The stream of an [`Output::Watch`] has ended.
+    WatchEnded {
+        /// The exchange that was opened.
+        exchange: ExchangeId,
+        /// How it ended.
+        end: WatchEnd,
     },
     /// The response to [`Output::NeedUserState`]: the application's encoded state, or as much of it as fits.
     UserState {
@@ -171,6 +190,20 @@ pub enum Output {
         expect_reply: bool,
         /// The timeout for the whole exchange, including dialing.
         timeout: Duration,
+    },
+    /// Open a stream, send a request and keep the stream open. Report its end as [`Input::WatchEnded`].
+    Watch {
+        /// The ID of the exchange.
+        exchange: ExchangeId,
+        /// The address to dial.
+        to: SocketAddr,
+        /// The complete request, including the label.
+        bytes: Bytes,
+    },
+    /// Close the stream of an [`Output::Watch`].
+    Unwatch {
+        /// The exchange that was opened.
+        exchange: ExchangeId,
     },
     /// Respond on an accepted stream and close it.
     RespondStream {

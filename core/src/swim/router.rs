@@ -28,7 +28,9 @@ use super::rules::admission::Origin;
 use super::rules::{MemberChange, MemberMessage};
 use super::timers::Timer;
 use crate::clock::Now;
-use crate::wire::compact::{Compact, CompactMessage, Outbound, is_about_announcements};
+use crate::wire::compact::{
+    Compact, CompactMessage, CrashMessage, Outbound, Process, is_about_announcements, is_about_crashes,
+};
 use crate::wire::message::{Ack, Message, Ping, PushPull, StreamMessage};
 use crate::wire::{Label, ProcessTag, WireError, decode_packet, encode_reply};
 
@@ -42,7 +44,7 @@ impl Swim {
     /// 1. The input. It comes first so that an ack that was queued while the process was suspended still counts.
     /// 2. The due timers, oldest first.
     /// 3. State exchanges with other zones, if the local zone has lost its last bridge.
-    /// 4. Scheduling of the next gossip round, if any broadcast is queued.
+    /// 4. Scheduling of the next gossip round if any broadcast is queued, and of the watches if the members changed.
     /// 5. Completion of a pending leave, if the leave message has been sent often enough.
     /// 6. The next step in the check of the leave.
     pub fn handle(&mut self, now: Now, input: Input) {
@@ -55,6 +57,7 @@ impl Swim {
             self.push_pulls.bridge_lost(now, &mut self.shared);
         }
         self.gossip_rounds.wake(now, &mut self.shared);
+        self.watches.follow_members(now, &mut self.shared);
         self.leave.check(self.push_pulls.has_contacts(), &mut self.shared);
         if self.shared.is_leaving {
             let recipient = self.leave_check.advance(now, &mut self.shared);
@@ -78,6 +81,11 @@ impl Swim {
                 shared.effects.push(Output::RespondStream { exchange, bytes });
             }
             Input::StreamReply { exchange, result } => self.on_stream_reply(now, exchange, result),
+            Input::WatchEnded { exchange, end } => {
+                if let Some((process, cause)) = self.watches.ended(now, exchange, end, shared) {
+                    self.crashes.begin(process, cause, shared);
+                }
+            }
             Input::UserState { exchange, bytes } => self.on_user_state(now, exchange, bytes),
             Input::Join { id, seeds } => {
                 self.joins.begin(now, id, seeds, None, shared);
@@ -126,10 +134,21 @@ impl Swim {
             Timer::ProbeTimeout(seq_no) | Timer::ProbeEnd(seq_no) if is_late => {
                 self.probing.abandon(now, seq_no, shared);
             }
-            Timer::ProbeTimeout(seq_no) => self.probing.timeout_due(now, seq_no, shared),
+            Timer::ProbeTimeout(seq_no) => {
+                self.probing.timeout_due(now, seq_no, shared);
+                if let Some(target) = self.probing.target_of(seq_no) {
+                    self.crashes.ping_missed(target, shared);
+                }
+            }
             Timer::ProbeEnd(seq_no) => self.on_probe_end(now, seq_no),
             Timer::RelayNack(seq_no) => self.responder.nack_due(seq_no, shared),
             Timer::RelayEnd(seq_no) => self.responder.end_due(seq_no),
+            Timer::Watches => self.watches.due(now, shared),
+            Timer::CrashCheck(seq_no) => {
+                if let Some(process) = self.crashes.due(now, seq_no, is_late, shared) {
+                    self.on_crash(now, process);
+                }
+            }
             Timer::Gossip => self.gossip_rounds.due(now, due, shared),
             Timer::EarlyGossip => self.early_rounds.due(now, shared),
             Timer::Fetch => self.fetches.batch_due(now, shared),
@@ -281,13 +300,17 @@ impl Swim {
             Message::Suspect(suspect) => self.apply(now, MemberMessage::Suspect(suspect)),
             Message::Dead(dead) => self.apply(now, MemberMessage::Dead(dead)),
             Message::User(bytes) if is_about_announcements(&bytes) => self.on_announcement_packet(now, bytes),
+            Message::User(bytes) if is_about_crashes(&bytes) => self.on_crash_packet(now, bytes),
             Message::User(bytes) => self.on_user_message(now, bytes),
         }
     }
 
-    /// Routes an ack to the state machine that sent the ping. Six state machines send pings, but they take their
+    /// Routes an ack to the state machine that sent the ping. Seven state machines send pings, but they take their
     /// sequence numbers from one counter, so at most one recognizes the ack.
     fn on_ack(&mut self, now: Instant, from: SocketAddr, ack: &Ack) {
+        if let Some(crashed) = self.crashes.ack(ack.seq_no, &self.shared) {
+            return self.on_ack_after_crash(now, crashed, ack);
+        }
         if let Some(tag) = successor_tag(ack) {
             self.on_successor_ack(now, ack.seq_no, tag);
             self.probing.ack(now, from, ack, &mut self.shared);
@@ -345,6 +368,38 @@ impl Swim {
             }
         }
         self.fetches.stream_ended(now, exchange, &mut self.shared);
+    }
+
+    // Crashes
+
+    fn on_crash_packet(&mut self, now: Instant, bytes: Bytes) {
+        let Ok(Compact { from, body: CompactMessage::Crash(message) }) = Compact::decode(bytes) else {
+            return self.shared.effects.stats.refuse_message("crash_message_invalid");
+        };
+        match message {
+            CrashMessage::Watch => self.shared.effects.stats.refuse_message("crash_message_invalid"),
+            CrashMessage::CheckPort { seq_no, process } => {
+                self.confirmations.requested(&from, seq_no, &process, &mut self.shared);
+            }
+            CrashMessage::PortChecked { seq_no, is_refused } => self.crashes.port_checked(seq_no, is_refused),
+            CrashMessage::Crashed(process) => self.on_crash(now, process),
+        }
+    }
+
+    fn on_crash(&mut self, now: Instant, process: Process) {
+        if let Some(dead) = self.crashes.record(process, &self.shared) {
+            self.apply(now, MemberMessage::Dead(dead));
+            self.watches.inherit(now, &mut self.shared);
+        }
+    }
+
+    /// Starts a push/pull with the process that has responded in place of a crashed one.
+    fn on_ack_after_crash(&mut self, now: Instant, crashed: Destination, ack: &Ack) {
+        match successor_tag(ack) {
+            _ if self.shared.is_leaving => {}
+            None => self.contact(now, [crashed], Purpose::Repair),
+            tag => self.push_pulls.begin_with_restarted(now, Destination { tag, ..crashed }, &mut self.shared),
+        }
     }
 
     // Members
@@ -437,6 +492,12 @@ impl Swim {
     ) {
         if self.fetches.has_stream(exchange) {
             return self.on_fetch_response(now, exchange, result.unwrap_or_default());
+        }
+        if let Some(seq_no) = self.crashes.check_of(exchange) {
+            return self.crashes.dialed(now, seq_no, &result, &mut self.shared);
+        }
+        if self.confirmations.dialed(exchange, &result, &mut self.shared) {
+            return;
         }
         if let Ok(Some(StreamMessage::Ack(ack))) = &result {
             self.reachability.stream_answered(now, &self.shared);

@@ -4,6 +4,7 @@
 mod announcements;
 mod broadcasts;
 mod cluster;
+mod crashes;
 mod detection;
 mod encryption;
 mod fast_rejoin;

@@ -1,6 +1,6 @@
 //! The core's timers, ordered by due time.
 //!
-//! Most obsolete timers stay in the list, and their handlers check whether they still apply. Two kinds are cancelled:
+//! Most obsolete timers stay in the list, and their handlers check whether they still apply. Two kinds must be cancelled:
 //!
 //! * Probe timers. Nearly all probes succeed, and their timers would double the wakeups of an idle node.
 //! * Suspicion timers. They can run for minutes, and any peer can start and end a suspicion with every packet.
@@ -25,6 +25,10 @@ pub(super) enum Timer {
     RelayNack(u32),
     /// Stop waiting for the ack of a relayed ping.
     RelayEnd(u32),
+    /// Update the watches.
+    Watches,
+    /// Continue the check for a crash that has this sequence number.
+    CrashCheck(u32),
     /// Send gossip.
     Gossip,
     /// Run an early gossip round.

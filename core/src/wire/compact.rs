@@ -24,16 +24,19 @@
 //! | 11 announce | per update its [id](update_id) (8 bytes) and its length (4 bytes) |
 //! | 12 fetch | ids of updates, 8 bytes each |
 //! | 13 updates | per update its length (4 bytes) and its bytes |
+//! | 14 crash | a [`CrashMessage`] |
 //!
 //! Kind 9 is a [transfer](crate::kv::gossip::transfer), which has its own layout and travels only on streams.
 
 mod announcement;
+mod crash;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub(crate) use self::announcement::{ANNOUNCEMENT_LEN, MAX_FETCHED};
 pub use self::announcement::{Announcement, update_id};
 use self::announcement::{get_announcements, get_updates, put_announcements, put_updates};
+pub use self::crash::{CrashMessage, Process};
 pub use super::message::Beat;
 use super::message::NodeName;
 
@@ -46,6 +49,7 @@ pub(crate) const SAVE: u8 = 10;
 const ANNOUNCE: u8 = 11;
 const FETCH: u8 = 12;
 const UPDATES: u8 = 13;
+const CRASH: u8 = 14;
 
 /// Maximum encoded size of a beat, in bytes, if its timestamp is within a minute of the first beat's in the same
 /// message.
@@ -124,6 +128,8 @@ pub enum CompactMessage {
     Fetch(Vec<u64>),
     /// Responds to a `Fetch` that arrived on a stream, with those of the updates that the sender still has.
     Updates(Vec<Bytes>),
+    /// Watches a process, or confirms or reports its end.
+    Crash(CrashMessage),
 }
 
 /// Why a compact message could not be decoded.
@@ -153,6 +159,19 @@ pub fn is_compact(message: &[u8]) -> bool {
 #[must_use]
 pub fn is_about_announcements(message: &[u8]) -> bool {
     matches!(message, [MAGIC, ANNOUNCE | FETCH | UPDATES, ..])
+}
+
+/// Returns whether a user message is a [`CrashMessage`]. The membership core handles these itself.
+#[must_use]
+pub fn is_about_crashes(message: &[u8]) -> bool {
+    matches!(message, [MAGIC, CRASH, ..])
+}
+
+/// Returns whether a user message is [`CrashMessage::Watch`].
+#[must_use]
+pub fn is_watch(message: &Bytes) -> bool {
+    is_about_crashes(message)
+        && Compact::decode(message.clone()).is_ok_and(|watch| watch.body == CompactMessage::Crash(CrashMessage::Watch))
 }
 
 /// The path by which a message delivers updates, for tracking how updates reach a node.
@@ -218,6 +237,7 @@ impl Compact {
             }
             CompactMessage::Announce(announcements) => put_announcements(&mut out, announcements),
             CompactMessage::Updates(updates) => put_updates(&mut out, updates),
+            CompactMessage::Crash(message) => message.put(&mut out),
         }
         out.freeze()
     }
@@ -272,6 +292,7 @@ impl Compact {
             ANNOUNCE => CompactMessage::Announce(get_announcements(&mut bytes)?),
             FETCH => CompactMessage::Fetch(get_hashes(&mut bytes)?),
             UPDATES => CompactMessage::Updates(get_updates(&mut bytes)?),
+            CRASH => CompactMessage::Crash(CrashMessage::get(&mut bytes)?),
             kind => return Err(CompactError::Unknown(kind)),
         };
         if bytes.has_remaining() { Err(CompactError::Damaged) } else { Ok(Self { from, body }) }
@@ -293,6 +314,7 @@ impl CompactMessage {
             Self::Announce(_) => ANNOUNCE,
             Self::Fetch(_) => FETCH,
             Self::Updates(_) => UPDATES,
+            Self::Crash(_) => CRASH,
         }
     }
 }
@@ -375,11 +397,26 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::wire::ProcessTag;
 
     fn beats() -> impl Strategy<Value = Vec<Beat>> {
         proptest::collection::vec(
             (any::<u64>(), any::<i64>()).prop_map(|(digest, timestamp)| Beat { digest, timestamp }),
             0..20,
+        )
+    }
+
+    fn crash() -> impl Strategy<Value = CrashMessage> {
+        (any::<u32>(), any::<[u8; 4]>(), "[a-z]{1,9}", any::<bool>()).prop_flat_map(
+            |(seq_no, tag, name, is_refused)| {
+                let process = Process { name: name.into(), incarnation: !seq_no, tag: ProcessTag::read(&tag) };
+                proptest::sample::select(vec![
+                    CrashMessage::Watch,
+                    CrashMessage::CheckPort { seq_no, process: process.clone() },
+                    CrashMessage::PortChecked { seq_no, is_refused },
+                    CrashMessage::Crashed(process),
+                ])
+            },
         )
     }
 
@@ -401,6 +438,7 @@ mod tests {
             proptest::collection::vec(announcement, 0..20).prop_map(CompactMessage::Announce),
             proptest::collection::vec(any::<u64>(), 0..20).prop_map(CompactMessage::Fetch),
             proptest::collection::vec(bytes(), 0..5).prop_map(CompactMessage::Updates),
+            crash().prop_map(CompactMessage::Crash),
         ]
     }
 

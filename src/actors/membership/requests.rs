@@ -75,6 +75,7 @@ impl Handler<LeaveCluster> for Membership {
     fn handle(&mut self, _: LeaveCluster, ctx: &mut Context<Self>) -> Self::Result {
         let (left, answer) = deferred();
         self.leaving.push(left);
+        self.shared.leaving.cancel();
         self.input(Input::Leave, ctx);
         answer
     }

@@ -12,6 +12,7 @@ use annulus_core::swim::{Census, LocalNode, SwimConfig, Trailer};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 
 use super::rejected_peers::RejectedPeers;
 use crate::actors::diagnostics::events::EventHub;
@@ -29,6 +30,8 @@ pub(crate) struct MembershipShared {
     pub(crate) config: SwimConfig,
     /// Whether the transport is `tcp`.
     pub(crate) packets_use_connections: bool,
+    /// Cancelled when this node starts to leave the cluster. The transport actor then ends the watches on this node.
+    pub(crate) leaving: CancellationToken,
     /// When the node started.
     pub(crate) started: Instant,
     /// The shortest heartbeat timeout of the node's rings.

@@ -91,6 +91,7 @@ fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Membe
     let wire = WireOptions::new(config.packet.clone());
     let shared = MembershipShared {
         packets_use_connections: false,
+        leaving: tokio_util::sync::CancellationToken::new(),
         env: Env::default(),
         seed_tracker: SeedTracker::new(&[], crate::config::ReadyWithoutSeeds::default()),
         rejected_peers: RejectedPeers::new(EventHub::default(), wire.clone()),

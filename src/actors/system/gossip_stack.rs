@@ -17,6 +17,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::RngExt as _;
+use tokio_util::sync::CancellationToken;
 
 use super::advertised_address::advertised;
 use super::error::StartError;
@@ -237,11 +238,13 @@ pub(super) fn start_gossip(
         budget: ByteBudget::default(),
         streams: Arc::default(),
         rejected_peers: rejected_peers.clone(),
+        leaving: CancellationToken::new(),
     });
     let membership_shared = Arc::new(MembershipShared {
         env: env.clone(),
         config: swim,
         packets_use_connections: config.memberlist.transport == TransportKind::Tcp,
+        leaving: transport_shared.leaving.clone(),
         started: env.instant(),
         heartbeat_timeout: heartbeat_timeout(config),
         wire,

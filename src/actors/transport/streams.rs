@@ -28,6 +28,8 @@ pub(crate) enum StreamError {
     NoMessage,
     #[error("the stream is meant for another process at this address")]
     ForAnotherProcess,
+    #[error("too many members watch this node")]
+    TooManyWatches,
 }
 
 impl StreamError {
@@ -43,6 +45,7 @@ impl StreamError {
             Self::Read(ReadError::Overloaded) => "overloaded",
             Self::Read(ReadError::Closed { .. }) | Self::NoMessage => "no_message",
             Self::ForAnotherProcess => "for_another_process",
+            Self::TooManyWatches => "too_many_watches",
         }
     }
 
@@ -70,7 +73,9 @@ impl StreamError {
             Self::Read(ReadError::Closed { .. } | ReadError::TooLarge { .. }) | Self::NoMessage => {
                 ContactErrorKind::Unreadable
             }
-            Self::Read(ReadError::Overloaded) | Self::ForAnotherProcess => ContactErrorKind::Other,
+            Self::Read(ReadError::Overloaded) | Self::ForAnotherProcess | Self::TooManyWatches => {
+                ContactErrorKind::Other
+            }
         };
         ContactError::new(kind, self.to_string())
     }

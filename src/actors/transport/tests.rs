@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use annulus_core::backoff::Backoff;
-use annulus_core::wire::compact::{Compact, CompactMessage};
+use annulus_core::wire::compact::{Compact, CompactMessage, CrashMessage};
 use annulus_core::wire::message::Ping;
 use annulus_core::wire::{Key, Keyring, PacketOptions, encode_request};
 use bytes::Bytes;
@@ -36,6 +36,7 @@ fn shared(transport: Arc<dyn Transport>, options: &PacketOptions) -> Arc<Transpo
         transfers: actix::Context::<crate::actors::gossip::Gossip>::new().address().recipient(),
         budget: ByteBudget::default(),
         streams: Arc::default(),
+        leaving: CancellationToken::new(),
     })
 }
 
@@ -103,6 +104,40 @@ fn one_way_stream_stays_open_until_the_peer_closes_it() {
         assert!(sent.as_mut().now_or_never().is_none(), "closing early would lose trailing data over TLS");
         drop(stream);
         assert!(sent.await.unwrap().unwrap().is_none());
+    });
+}
+
+#[test]
+fn watches_are_limited_and_stay_open_until_they_expire_or_the_node_leaves() {
+    run_local(async {
+        tokio::time::pause();
+        let network = MemoryNetwork::new();
+        let options = options("prod", Some(1));
+        let shared = shared(Arc::new(network.endpoint(US.parse().unwrap())), &options);
+        let _actor = TransportActor::new(shared.clone()).start();
+        let peer = network.endpoint("10.0.0.2:7946".parse().unwrap());
+        let watch = Compact { from: "n".into(), body: CompactMessage::Crash(CrashMessage::Watch) };
+        let request = encode_request(&StreamMessage::User(watch.encode()), &options, &mut rand::make_rng::<StdRng>());
+        let watch = async || {
+            let start = tokio::time::Instant::now();
+            let mut stream = peer.connect(US.parse().unwrap(), start + Duration::from_secs(1)).await.unwrap();
+            streams::write(&mut stream, &request).await.unwrap();
+            let received = streams::wait_for_close(&mut stream).await;
+            (start.elapsed().as_secs(), received.len())
+        };
+
+        let mut ends = futures_util::future::join_all((0..9).map(|_| watch())).await;
+        ends.sort_unstable();
+        assert_eq!(ends[0], (0, 0));
+        assert_eq!(ends[1..], [(360, 0); 8]);
+        assert_eq!(shared.streams.refused(), [("too_many_watches", 1)].into());
+
+        let leave = async {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            assert_eq!(shared.streams.active(), 0, "a watch does not delay other streams");
+            shared.leaving.cancel();
+        };
+        assert_eq!(tokio::join!(watch(), leave).0, (5, 1));
     });
 }
 

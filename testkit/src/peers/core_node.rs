@@ -387,6 +387,8 @@ impl Driver {
                 | Output::Contacted { .. }
                 | Output::PacketRejected { .. }
                 | Output::Twin { .. }
+                | Output::Watch { .. }
+                | Output::Unwatch { .. }
                 | Output::Outsider { .. }
                 | Output::LeaveChecked(_)
                 | Output::LargeMessagesLost { .. }

@@ -9,6 +9,7 @@ use super::destination::Destination;
 use super::place::Place;
 use super::trailer::{ANNOUNCEMENTS, COMPACT, OBSERVER, OWN_TYPES, application, has_entry, tag_in};
 use crate::wire::ProcessTag;
+use crate::wire::compact::Process;
 use crate::wire::message::{Alive, MemberState, NodeName, PushNode, Vsn, WireIp};
 
 /// A member of the cluster as this node sees it.
@@ -56,6 +57,17 @@ impl Member {
     /// Returns the destination of traffic that only this member's process may receive.
     pub(crate) fn destination(&self) -> Option<Destination> {
         self.socket_addr().map(|addr| Destination { addr, tag: self.tag() })
+    }
+
+    /// Returns the identity of the member's current process.
+    pub(crate) fn process(&self) -> Process {
+        Process { name: self.name.clone(), incarnation: self.incarnation, tag: self.tag() }
+    }
+
+    /// Returns whether the member is still this process. Without a tag, a higher incarnation may be a successor's.
+    pub(crate) fn is_process(&self, process: &Process) -> bool {
+        let is_same_tag = self.name == process.name && self.tag() == process.tag;
+        is_same_tag && (process.tag.is_some() || self.incarnation <= process.incarnation)
     }
 
     /// Returns `true` if the member is alive or suspect.

@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 use crate::clock::Now;
 use crate::swim::{
     Contact, ContactError, ContactErrorKind, ExchangeId, Input, LocalNode, Member, MemberEvent, Output, Place, Swim,
-    SwimConfig, UnconfirmedLeave, UserBroadcast,
+    SwimConfig, UnconfirmedLeave, UserBroadcast, WatchEnd,
 };
 use crate::wire::message::{MemberState, NodeName};
 use crate::wire::{Keyring, PacketOptions, StreamDecoder, StreamSide};
@@ -31,6 +31,8 @@ pub(super) struct Node {
     pub(super) name: NodeName,
     pub(super) addr: SocketAddr,
     pub(super) up: bool,
+    /// If the node is down, the time from which its port refuses connections. `None` if its host is silent.
+    refuses_from: Option<Instant>,
     /// Until this time, the node's timers do not fire and its inputs are queued.
     pub(super) stalled_until: Instant,
     /// Nodes of different groups cannot reach each other.
@@ -85,6 +87,10 @@ pub(super) struct Net {
     pub(super) loss: f64,
     /// Pairs of nodes that cannot reach each other, the lower one first.
     pub(super) cuts: BTreeSet<(usize, usize)>,
+    /// Whether a firewall refuses the connections across `cuts`. Otherwise they time out.
+    pub(super) cuts_refuse: bool,
+    /// The watched node of each open watch, by its watcher and exchange.
+    pub(super) watches: BTreeMap<(usize, ExchangeId), usize>,
     /// Whether push/pull also transfers past broadcasts, as it does between key-value stores.
     pub(super) repairs: bool,
     /// Bytes sent within zones, and between them.
@@ -109,6 +115,8 @@ impl Net {
             inbound: BTreeMap::new(),
             loss: 0.0,
             cuts: BTreeSet::new(),
+            cuts_refuse: false,
+            watches: BTreeMap::new(),
             repairs: false,
             sent: [0; 2],
             user_state_takes: Duration::ZERO,
@@ -137,6 +145,7 @@ impl Net {
             name,
             addr,
             up: true,
+            refuses_from: None,
             stalled_until: self.now.mono,
             group: 0,
             zone,
@@ -202,6 +211,38 @@ impl Net {
         }
         self.nodes[node].swim.handle(self.now, input);
         self.drain(node);
+    }
+
+    /// Ends a node's process. Its streams close at once, and its listener after `lingers`.
+    pub(super) fn kill(&mut self, node: usize, lingers: Duration) {
+        self.end_watches_on(node, WatchEnd::Closed);
+        self.watches.retain(|(watcher, _), _| *watcher != node);
+        self.nodes[node].up = false;
+        self.nodes[node].refuses_from = Some(self.now.mono + lingers);
+    }
+
+    pub(super) fn end_watches_on(&mut self, node: usize, end: WatchEnd) {
+        for ((watcher, exchange), watched) in self.watches.clone() {
+            if watched == node && self.reaches(node, watcher) {
+                self.watches.remove(&(watcher, exchange));
+                self.end_watch(watcher, exchange, end);
+            }
+        }
+    }
+
+    fn end_watch(&mut self, watcher: usize, exchange: ExchangeId, end: WatchEnd) {
+        self.send(Delivery::Queued { to: watcher, input: Box::new(Input::WatchEnded { exchange, end }) });
+    }
+
+    /// Returns the error that a connection gets at once, from a firewall or from the host of a killed process.
+    fn rejection(&self, from: usize, to: SocketAddr) -> Option<ContactError> {
+        let refused = || ContactError::new(ContactErrorKind::Refused, "refused");
+        let to = self.at(to).or_else(|| self.nodes.iter().rposition(|node| node.addr == to))?;
+        if self.cuts.contains(&(from.min(to), from.max(to))) {
+            return self.cuts_refuse.then(refused);
+        }
+        let refuses_from = self.nodes[to].refuses_from?;
+        Some(if self.now.mono < refuses_from { ContactError::closed() } else { refused() })
     }
 
     /// Replaces the keyring of a running node and of its transport.
@@ -318,12 +359,23 @@ impl Net {
                     (at, from, to, &bytes).hash(&mut self.trace);
                     self.nodes[from].streams_opened += 1;
                     let reachable = self.at(to).is_some_and(|to| self.reaches(from, to) && self.reaches(to, from));
-                    if reachable && self.at(to).is_some_and(|to| bytes.len() <= self.nodes[to].largest_stream) {
+                    if let Some(error) = self.rejection(from, to) {
+                        self.send(Delivery::Failed { to: from, exchange, error });
+                    } else if reachable && self.at(to).is_some_and(|to| bytes.len() <= self.nodes[to].largest_stream) {
                         self.send(Delivery::Request { to, from, exchange, bytes });
                     } else {
                         self.time_out(from, exchange, timeout);
                     }
                 }
+                Output::Watch { exchange, to, .. } => {
+                    self.nodes[from].streams_opened += 1;
+                    match self.at(to).filter(|to| self.reaches(from, *to)) {
+                        Some(to) => _ = self.watches.insert((from, exchange), to),
+                        None if self.rejection(from, to).is_some() => self.end_watch(from, exchange, WatchEnd::Refused),
+                        None => self.end_watch(from, exchange, WatchEnd::Other),
+                    }
+                }
+                Output::Unwatch { exchange } => _ = self.watches.remove(&(from, exchange)),
                 Output::RespondStream { exchange, bytes } => {
                     let (to, exchange) = self.inbound.remove(&exchange.0).expect("one response per request");
                     if bytes.as_ref().is_some_and(|bytes| bytes.len() > self.nodes[to].largest_stream) {
@@ -396,6 +448,9 @@ impl Net {
                     // Close the stream without a response, as the real transport does.
                     Err(_) => return self.send(Delivery::Reply { to: from, exchange, bytes: None }),
                 };
+                if self.nodes[to].swim.shared.is_for_another(decoder.tag()) {
+                    return self.send(Delivery::Failed { to: from, exchange, error: ContactError::closed() });
+                }
                 let label = decoder.label().clone();
                 let id = ExchangeId(INBOUND | self.next);
                 self.next += 1;

@@ -167,7 +167,10 @@ impl GossipStore {
             // The transfers handle these if the node has a disk.
             CompactMessage::Save { .. } => {}
             // The membership core handles these.
-            CompactMessage::Announce(_) | CompactMessage::Fetch(_) | CompactMessage::Updates(_) => {}
+            CompactMessage::Announce(_)
+            | CompactMessage::Fetch(_)
+            | CompactMessage::Updates(_)
+            | CompactMessage::Crash(_) => {}
             CompactMessage::Stored { id, unix_millis } => {
                 self.contents.lock().outputs.push_back(Output::Kept { id, by: from, unix_millis });
             }
