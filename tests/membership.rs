@@ -2,6 +2,7 @@
 
 mod allow_list;
 mod connectivity;
+mod crashes;
 mod encryption;
 mod joining;
 mod labels;

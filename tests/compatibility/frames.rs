@@ -19,7 +19,10 @@ use annulus_core::sharding::frame::{
 };
 use annulus_core::sharding::transfer::{Manifest, Position, Query, Receipt};
 use annulus_core::swim::{Durable, Mirroring, RemovalWindow, Trailer};
-use annulus_core::wire::compact::{Announcement, Beat, Compact, CompactMessage, Outbound, Symbol, update_id};
+use annulus_core::wire::ProcessTag;
+use annulus_core::wire::compact::{
+    Announcement, Beat, Compact, CompactMessage, CrashMessage, Outbound, Process, Symbol, update_id,
+};
 use annulus_testkit::checks::releases::{Facts, assert_samples_unchanged, recording, released};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -85,6 +88,8 @@ fn released_frames_of_actor_messages_keep_their_bytes() {
 fn released_compact_messages_keep_their_bytes() {
     let beats = || [0, -3, 400].map(|offset| Beat { digest: ID, timestamp: 1_700_000_000 + offset }).to_vec();
     let pairs = || Bytes::from_static(b"pairs");
+    let tag = ProcessTag::in_header(b"\xf4\x00\x81\x02\x03\x04");
+    let process = || Process { name: "node-2".into(), incarnation: 0x0102_0304, tag };
     let samples = [
         ("beats", CompactMessage::Beats(beats())),
         ("request", CompactMessage::Request(vec![ID, 1])),
@@ -99,6 +104,10 @@ fn released_compact_messages_keep_their_bytes() {
         ("announce", CompactMessage::Announce(vec![Announcement { id: update_id(b"update"), size: 0x0a0b_0c0d }])),
         ("fetch", CompactMessage::Fetch(vec![ID, 1])),
         ("updates", CompactMessage::Updates(vec![pairs(), pairs()])),
+        ("watch", CompactMessage::Crash(CrashMessage::Watch)),
+        ("check-port", CompactMessage::Crash(CrashMessage::CheckPort { seq_no: 0x0a0b_0c0d, process: process() })),
+        ("port-checked", CompactMessage::Crash(CrashMessage::PortChecked { seq_no: 0x0a0b_0c0d, is_refused: true })),
+        ("crashed", CompactMessage::Crash(CrashMessage::Crashed(process()))),
     ];
 
     let mut facts = Facts::new();

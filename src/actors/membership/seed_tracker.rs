@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use annulus_core::ring::health::verdict::RESTART_GRACE;
 use annulus_core::swim::{Contact, ContactError, ContactErrorKind};
 use annulus_core::wire::{MemberState, PacketOptions};
 use annulus_core::wording::list_with;
@@ -270,6 +271,7 @@ impl SeedTracker {
             }
             let is_expected = |address: SocketAddr| {
                 name.is_other_family(address, context.own_addr)
+                    || may_be_restarting(address, now, context)
                     || book.has_left(address, now, has_working_seed)
                     || (has_member_seed && book.may_be_outdated(name, address))
             };
@@ -394,6 +396,12 @@ impl State {
         }
         list
     }
+}
+
+/// Returns whether the member at `address` has only just been declared dead.
+fn may_be_restarting(address: SocketAddr, now: Instant, context: &SeedContext<'_>) -> bool {
+    let mut dead = context.members.list.iter().filter(|member| member.state == MemberState::Dead);
+    dead.any(|member| member.socket_addr() == Some(address) && now < member.since + RESTART_GRACE)
 }
 
 /// Returns the addresses of all other live members.

@@ -22,6 +22,10 @@ use crate::ring::{Availability, Heartbeat, InstanceState, Operation, Placement, 
 /// Maximum entries in [`RingVerdict::dead`] and [`RingVerdict::unreachable`].
 const MAX_LISTED_DEAD: usize = 100;
 
+/// How long after gossip has declared a member dead no problem is raised about it. A crash is noticed before even a
+/// prompt restart has finished.
+pub const RESTART_GRACE: Duration = Duration::from_secs(3);
+
 /// The availability of a ring that places no keys.
 const NO_KEYS: Availability = Availability { unwritable: 0.0, unreadable: 0.0, at_risk: 0.0 };
 
@@ -170,6 +174,10 @@ pub struct HealthMonitor {
     failing_since: Option<Instant>,
     /// Whether the current failure is reported as a fault. Once set, this stays set until the ring recovers.
     failure_is_fault: bool,
+    /// Since when the ring has had a dead instance.
+    dead_since: Option<Instant>,
+    /// Whether the dead instances are reported. Once set, this stays set until there are none.
+    death_is_fault: bool,
     few_zones_since: Option<Instant>,
     /// The instances whose gossip members have failed.
     failures: Failures,
@@ -196,6 +204,8 @@ impl HealthMonitor {
             was_healthy: false,
             failing_since: Some(now.mono),
             failure_is_fault: false,
+            dead_since: None,
+            death_is_fault: false,
             few_zones_since: None,
             failures: Failures::new(),
             sharing_since: BTreeMap::new(),
@@ -335,8 +345,8 @@ impl HealthMonitor {
 
     /// Returns the faults to report, each with its effect and remedy. A starting ring has none.
     ///
-    /// A crash is a fault at once. Planned changes, such as a rolling restart or the shutdown of the fleet, get one
-    /// heartbeat timeout to finish.
+    /// An expired heartbeat is a fault at once, and a death in gossip after [`RESTART_GRACE`]. Planned changes, such as
+    /// a rolling restart or the shutdown of the fleet, get one heartbeat timeout to finish.
     pub fn faults(&mut self, snapshot: &Snapshot, outage: bool, now: Now) -> Vec<(RingFault, String)> {
         let verdict = self.verdict_on_lookups(snapshot, outage, now);
         let timeout = snapshot.options().heartbeat_timeout;
@@ -344,7 +354,10 @@ impl HealthMonitor {
         let has_crashed = |(one, last): (&RingInstance, Heartbeat)| {
             !last.fresh && !has_just_stopped(one, last, timeout, now) && !self.late.contains(&one.id)
         };
-        let has_dead = !unreachable.is_empty() || snapshot.heartbeats().any(has_crashed);
+        let sees_dead = !unreachable.is_empty() || snapshot.heartbeats().any(has_crashed);
+        let is_past_grace = has_held_for(&mut self.dead_since, sees_dead, RESTART_GRACE, now.mono);
+        self.death_is_fault = sees_dead && (self.death_is_fault || is_past_grace || self.failures.is_empty());
+        let has_dead = self.death_is_fault;
         let is_failing = verdict.starting || verdict.health == Health::Failing;
         let has_lasted = has_held_for(&mut self.failing_since, is_failing, timeout, now.mono);
         self.failure_is_fault = verdict.health == Health::Failing && (self.failure_is_fault || has_dead || has_lasted);

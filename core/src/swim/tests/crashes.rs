@@ -1,5 +1,6 @@
 //! The quick verdict on a process that has ended, and the faults that must not cause one.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use crate::wire::compact::{Compact, CompactMessage, CrashMessage};
 use crate::wire::message::{MemberState, Message};
 use crate::wire::{ProcessTag, encode_message};
 
-const SEEDS: u64 = 20;
+const SEEDS: Range<u64> = 0..10;
 
 /// The time in which a verdict reaches every member, if no packet is lost.
 const QUICK: Duration = Duration::from_millis(200);

@@ -137,8 +137,10 @@ fn dead_majority_is_never_healthy_although_lookups_still_use_it() {
     (3..=5).for_each(|number| ring.kill(number, 5));
     ring.gossip("n3", MemberVerdict::Failed);
     ring.gossip("n4", MemberVerdict::Failed);
+    assert_eq!(ring.check().1, [], "they may be restarting");
+    ring.elapsed = 3;
     assert_eq!(ring.check().1[0].0, RingFault::Failing);
-    ring.elapsed = 1;
+    ring.elapsed = 4;
     ring.gossip("n5", MemberVerdict::Failed);
     let summary = "Gossip has declared n3, n4 and n5 dead, unless this node is cut off. Lookups still return those \
                    instances, so requests may fail.";
@@ -155,7 +157,7 @@ fn instance_that_only_sends_is_named_until_it_may_be_a_member_again() {
     for is_renamed in [false, true] {
         let mut ring = Scenario::new(5, 3);
         ring.gossip("n2", MemberVerdict::Failed);
-        assert_eq!(ring.check().1[0].0, RingFault::Degraded);
+        assert_eq!(ring.check().0.health, Health::Degraded);
         let summary = "Gossip cannot reach n2, whose heartbeats still arrive. Lookups still return that instance, so \
                        requests may fail.";
         for elapsed in [5, 600] {
