@@ -9,23 +9,20 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::path::Path;
-use std::process::Command;
 use std::thread::{self, sleep};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use annulus::internal::parse_duration;
 use annulus_testkit::child_process::ChildGuard;
 use annulus_testkit::measure::fleet::FleetProcess;
-use annulus_testkit::measure::process_stats::in_namespace;
 use annulus_testkit::measure::samples::Samples;
 use annulus_testkit::measure::table::Table;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use serde::{Deserialize, Serialize};
 
 use crate::cluster::name;
 use crate::runs::{Runner, Side};
+use crate::victims::{Death, Kill, Observers, deaths};
 use crate::{ClusterOptions, Options, SETTLE};
 
 /// The numbers of the members of each kind. Later victims continue the sequence.
@@ -51,9 +48,6 @@ pub(crate) struct AlarmOptions {
     /// Stall patterns for --alarms, each as the time suspended and the time running.
     #[arg(long, value_delimiter = ',', default_value = "4s/1s,4s/1ms,16s/1ms,48s/1ms", value_parser = Stall::parse)]
     stalls: Vec<Stall>,
-    /// Members to kill in each cluster of --alarms. This sets the length of the run.
-    #[arg(long, default_value_t = 55)]
-    kills: u16,
 }
 
 /// One cycle of a stalled member.
@@ -83,50 +77,12 @@ impl Stall {
     }
 }
 
-/// One member's event that another member is dead.
-#[derive(Deserialize, Serialize)]
-pub(crate) struct Death {
-    /// The reporting member's index within its process.
-    pub(crate) observer: usize,
-    pub(crate) member: String,
-    pub(crate) unix_seconds: f64,
-}
-
-/// Reads the wall clock, which all processes share.
-pub(crate) fn unix_seconds() -> f64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()
-}
-
-/// The crash of a victim.
-struct Kill {
-    victim: String,
-    unix_seconds: f64,
-    /// Whether each healthy member listed the victim. A member that missed the join has no death to report.
-    knows: Vec<bool>,
-}
-
 /// The events of one cluster.
 struct Outcome {
     seen_by_healthy: Vec<Death>,
     seen_by_stalled: Vec<Death>,
     kills: Vec<Kill>,
     slowest_join: Duration,
-}
-
-impl Outcome {
-    /// Returns, for each kill, the seconds until all healthy members that knew the victim had reported it, or infinity
-    /// if one never did.
-    fn detection_times(&self) -> Samples {
-        let until_all_report = |Kill { victim, unix_seconds: killed, knows }: &Kill| {
-            let reports = self.seen_by_healthy.iter().filter(|death| death.member == *victim);
-            let delay = |observer| {
-                let first = reports.clone().find(|death| death.observer == observer && death.unix_seconds > *killed);
-                first.map_or(f64::INFINITY, |death| death.unix_seconds - killed)
-            };
-            HEALTHY.filter(|observer| knows[*observer]).map(delay).fold(0.0, f64::max)
-        };
-        self.kills.iter().map(until_all_report).collect()
-    }
 }
 
 /// Counts the events that declare one of `members` dead.
@@ -136,7 +92,7 @@ fn count(deaths: &[Death], members: Range<usize>) -> usize {
 }
 
 pub(crate) fn main(runner: &Runner, options: &Options) -> Result<()> {
-    let AlarmOptions { ref stalls, kills } = options.alarm_options;
+    let kills = options.kills;
     let heads = [
         "Suspended / running",
         "Detector",
@@ -149,7 +105,7 @@ pub(crate) fn main(runner: &Runner, options: &Options) -> Result<()> {
     let mut false_deaths_in_control = 0;
     thread::scope(|scope| {
         let mut runs = Vec::new();
-        for &stall in stalls {
+        for &stall in &options.alarm_options.stalls {
             for (title, side, profile) in DETECTORS {
                 let cluster = ClusterOptions { profile: profile.to_owned(), ..options.cluster.clone() };
                 runs.push((stall, title, scope.spawn(move || run(runner, side, &cluster, stall, kills))));
@@ -167,12 +123,14 @@ pub(crate) fn main(runner: &Runner, options: &Options) -> Result<()> {
             if title == "control" {
                 false_deaths_in_control += by_healthy + by_stalled;
             }
+            let times: Samples =
+                outcome.kills.iter().map(|kill| kill.detection_time(&outcome.seen_by_healthy)).collect();
             let cells = [
                 title.to_owned(),
                 by_healthy.to_string(),
                 by_stalled.to_string(),
                 count(&outcome.seen_by_healthy, STALLED).to_string(),
-                outcome.detection_times().plain(),
+                times.plain(),
             ];
             table.row(format!("{:?} / {:?}", stall.suspended, stall.running), cells);
         }
@@ -193,15 +151,9 @@ fn length(kills: u16, options: &ClusterOptions) -> Duration {
 
 /// Runs the scenario in one cluster.
 fn run(runner: &Runner, side: Side, options: &ClusterOptions, stall: Stall, kills: u16) -> Result<Outcome> {
-    let mut command = runner.command(side, HEALTHY.len(), options, in_namespace)?;
-    let mut healthy = start(&mut command, "storm")?;
-    let namespace = healthy.id();
-    let add_member = |index: usize| {
-        let mut command = runner.command(side, 1, options, |program| in_namespace_of(namespace, program))?;
-        start(command.args(["--first", &index.to_string()]), "join")
-    };
-    let mut stalled = STALLED.map(add_member).collect::<Result<Vec<_>>>()?;
-    let mut victims = VICTIMS.map(add_member).collect::<Result<VecDeque<_>>>()?;
+    let mut healthy = Observers::start(runner, side, HEALTHY.len(), options)?;
+    let mut stalled = STALLED.map(|number| healthy.add_member(number)).collect::<Result<Vec<_>>>()?;
+    let mut victims = VICTIMS.map(|number| healthy.add_member(number)).collect::<Result<VecDeque<_>>>()?;
     sleep(SETTLE);
 
     let mut slowest_join = Duration::ZERO;
@@ -215,12 +167,9 @@ fn run(runner: &Runner, side: Side, options: &ClusterOptions, stall: Stall, kill
         for round in 0..usize::from(kills) {
             sleep(KILL_INTERVAL);
             let victim = victims.pop_front().context("no victim is left")?;
-            let victim_name = name(VICTIMS.start + round);
-            let knows = serde_json::from_value(healthy.request(&format!("knows {victim_name}"))?["knows"].take())?;
-            victim.child().signal("KILL");
-            killed.push(Kill { victim: victim_name, unix_seconds: unix_seconds(), knows });
+            killed.push(healthy.kill(VICTIMS.start + round, victim)?);
             let joining = Instant::now();
-            victims.push_back(add_member(VICTIMS.end + round)?);
+            victims.push_back(healthy.add_member(VICTIMS.end + round)?);
             slowest_join = slowest_join.max(joining.elapsed());
         }
         sleep(options.limit);
@@ -230,24 +179,5 @@ fn run(runner: &Runner, side: Side, options: &ClusterOptions, stall: Stall, kill
     for process in &mut stalled {
         seen_by_stalled.extend(deaths(process)?);
     }
-    Ok(Outcome { seen_by_healthy: deaths(&mut healthy)?, seen_by_stalled, kills, slowest_join })
-}
-
-/// Starts a process whose members record deaths, and sends it the command that makes them join.
-fn start(command: &mut Command, join: &str) -> Result<FleetProcess> {
-    let mut process = FleetProcess::spawn(command)?;
-    process.read_reply()?;
-    process.request("record")?;
-    process.request(join)?;
-    Ok(process)
-}
-
-fn in_namespace_of(process_id: u32, program: &Path) -> Command {
-    let mut command = Command::new("nsenter");
-    command.args(["--net", "--target", &process_id.to_string(), "--"]).arg(program);
-    command
-}
-
-fn deaths(process: &mut FleetProcess) -> Result<Vec<Death>> {
-    Ok(serde_json::from_value(process.request("deaths")?["deaths"].take())?)
+    Ok(Outcome { seen_by_healthy: deaths(&mut healthy.process)?, seen_by_stalled, kills, slowest_join })
 }

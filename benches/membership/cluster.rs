@@ -15,7 +15,7 @@ use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 use tokio::task::LocalSet;
 
-use crate::alarms::{Death, unix_seconds};
+use crate::victims::{Death, unix_seconds};
 use crate::{ClusterOptions, Threads};
 
 const PORT: u16 = 7946;
@@ -52,7 +52,6 @@ pub(crate) fn main(first: usize, nodes: usize, options: &ClusterOptions) -> Resu
                     answer["anon_kb"] = json!((after.anonymous - before.anonymous) / nodes as f64);
                     answer
                 }
-                ["kill"] => json!({ "dead_ms": cluster.kill_the_last(options.limit).await? }),
                 ["leave"] => json!({ "left_ms": cluster.the_last_leaves(options.limit).await? }),
                 ["join"] => {
                     for node in &cluster.nodes {
@@ -65,8 +64,8 @@ pub(crate) fn main(first: usize, nodes: usize, options: &ClusterOptions) -> Resu
                     json!({})
                 }
                 ["knows", name] => {
-                    let knows: Vec<bool> = cluster.nodes.iter().map(|node| state(node, name).is_some()).collect();
-                    json!({ "knows": knows })
+                    let knows = |node| matches!(state(node, name), Some(MemberState::Alive | MemberState::Suspect));
+                    json!({ "knows": cluster.nodes.iter().map(knows).collect::<Vec<_>>() })
                 }
                 ["deaths"] => json!({ "deaths": deaths.try_iter().collect::<Vec<_>>() }),
                 _ => bail!("there is no command {command:?}"),
@@ -177,31 +176,18 @@ impl Cluster {
         }))
     }
 
-    /// Simulates a crash of the last node. Dropping the handle closes its sockets without a leave message.
-    async fn kill_the_last(&mut self, limit: Duration) -> Result<Value> {
-        let victim = self.nodes.pop().context("no node is left")?;
-        let name = victim.id().to_owned();
-        let start = Instant::now();
-        drop(victim);
-        self.until_gone(&name, MemberState::Dead, start, limit).await
-    }
-
+    /// Makes the last node leave. Returns, for each other node, the milliseconds until it saw the leave, or 0 if it did
+    /// not within `limit`.
     async fn the_last_leaves(&mut self, limit: Duration) -> Result<Value> {
         let leaver = self.nodes.pop().context("no node is left")?;
         let name = leaver.id().to_owned();
         let start = Instant::now();
         tokio::spawn(async move { leaver.leave().await });
-        self.until_gone(&name, MemberState::Left, start, limit).await
-    }
-
-    /// Returns, for each node, the milliseconds until it saw member `name` removed or in state `how`. The time is 0 for
-    /// a node that did not see this within `limit`.
-    async fn until_gone(&self, name: &str, how: MemberState, start: Instant, limit: Duration) -> Result<Value> {
         let mut gone = vec![0.0; self.nodes.len()];
         while gone.contains(&0.0) && start.elapsed() < limit {
             tokio::time::sleep(POLL_INTERVAL).await;
             for (node, gone) in self.nodes.iter().zip(&mut gone) {
-                if *gone == 0.0 && state(node, name).is_none_or(|state| state == how) {
+                if *gone == 0.0 && state(node, &name).is_none_or(|state| state == MemberState::Left) {
                     *gone = milliseconds(start);
                 }
             }

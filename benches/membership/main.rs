@@ -5,13 +5,14 @@
 //! cargo bench --bench membership -- --nodes 5 --rounds 1 --idle 2           # quick run
 //! cargo bench --bench membership -- --storms --profiles lan,wan --busy      # only joins, also under load
 //! cargo bench --bench membership -- --alarms --compression none             # false alarms: nine minutes
+//! cargo bench --bench membership -- --detection --compression none          # kills: five minutes
 //! ```
 //!
 //! The Annulus side runs complete [`annulus::Node`]s, including actors and the gossip store, over loopback UDP and TCP.
 //! They share one thread (`NodeBuilder::start_local`), or each has its own as in a server (`--threads own`). The other
 //! side is `interop/memberlist-bench`, which needs Go. Each cluster has its own process and
 //! network namespace (`unshare --net`, needs root), so the loopback counters show only its traffic. Join storms run one
-//! at a time. The idle phase, which takes minutes, and the kills run in all clusters at once.
+//! at a time. The idle phase, which takes minutes, runs in all clusters at once.
 //!
 //! | file | subject |
 //! |---|---|
@@ -21,6 +22,7 @@
 //! | `report` | the tables |
 //! | `alarms` | a separate scenario, in which some members stall |
 //! | `detection` | a separate scenario, with many kills |
+//! | `victims` | the processes and kills of those two scenarios |
 
 mod alarms;
 mod cluster;
@@ -28,6 +30,7 @@ mod detection;
 mod load;
 mod report;
 mod runs;
+mod victims;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -45,6 +48,7 @@ use self::runs::{Cluster, Runner, Side};
 struct Options {
     /// How many nodes: a cluster of each size goes through all phases.
     #[arg(long, value_delimiter = ',', default_value = "20,100")]
+    #[arg(default_value_if("detection", "true", "10,30,100"))]
     nodes: Vec<usize>,
     /// Profiles of the further join storms, with the largest number of nodes. All other phases are with `lan`.
     #[arg(long, value_delimiter = ',')]
@@ -66,9 +70,12 @@ struct Options {
     alarms: bool,
     #[command(flatten)]
     alarm_options: alarms::AlarmOptions,
-    /// Instead of all other phases, time ten kills in each cluster, with the largest number of nodes.
-    #[arg(long, conflicts_with_all = ["alarms", "profiles", "idle", "json"])]
+    /// Instead of all other phases, time the detection of kills. The default sizes are 10, 30 and 100.
+    #[arg(long, conflicts_with_all = ["alarms", "profiles", "rounds", "idle", "json"])]
     detection: bool,
+    /// Kills in each cluster of --alarms, or of --detection, whose default is 15. This sets the length of the run.
+    #[arg(long, default_value = "55", default_value_if("detection", "true", "15"))]
+    kills: u16,
     /// Leave out memberlist.
     #[arg(long)]
     no_go: bool,
@@ -148,7 +155,7 @@ fn main() -> Result<()> {
 /// memberlist.
 const SETTLE: Duration = Duration::from_secs(35);
 
-/// Runs the join, idle, kill and leave phases for each cluster size.
+/// Runs the join, idle and leave phases for each cluster size.
 fn all_phases(options: &Options, runner: &Runner, report: &mut Report) -> Result<()> {
     let mut clusters = Vec::new();
     for nodes in (0..options.rounds).flat_map(|_| &options.nodes) {
@@ -163,23 +170,16 @@ fn all_phases(options: &Options, runner: &Runner, report: &mut Report) -> Result
         std::thread::sleep(SETTLE);
     }
     let period = |nodes| options.idle.unwrap_or_else(|| push_pull_interval(Duration::from_secs(30), nodes).as_secs());
-    together(&mut clusters, |cluster| format!("idle {}", period(cluster.nodes)))?;
-    together(&mut clusters, |_| "kill".to_owned())?;
+    for cluster in &mut clusters {
+        cluster.tell(&format!("idle {}", period(cluster.nodes)))?;
+    }
+    clusters.iter_mut().try_for_each(Cluster::read_reply)?;
     // A leave takes milliseconds of CPU on every node, so the clusters would delay each other.
     clusters.iter_mut().try_for_each(|cluster| cluster.ask("leave"))?;
     for cluster in clusters {
         report.add(Scene::All, cluster.result());
     }
     Ok(())
-}
-
-/// Sends a command to all clusters, then waits for all replies.
-fn together(clusters: &mut [Cluster], command: impl Fn(&Cluster) -> String) -> Result<()> {
-    for cluster in &mut *clusters {
-        let command = command(cluster);
-        cluster.tell(&command)?;
-    }
-    clusters.iter_mut().try_for_each(Cluster::read_reply)
 }
 
 fn storms(options: &Options, runner: &Runner, report: &mut Report) -> Result<()> {

@@ -37,7 +37,6 @@ const JOIN: &[Row] = &[
 ];
 
 const REST: &[Row] = &[
-    ("All nodes detect a killed node, s", |result| last(&result["dead_ms"])),
     ("All nodes see that a node has left, s", |result| last(&result["left_ms"])),
     ("Idle: bytes/s per node", |result| result["idle_bytes_per_s"].as_f64()),
     ("Idle: CPU per node, ms/s", |result| result["idle_cpu_ms_per_s"].as_f64()),
@@ -100,7 +99,7 @@ impl Report {
 }
 
 /// Returns the seconds until all nodes saw the event, or infinity if one never did. In `millis`, zero marks such a node.
-pub(crate) fn last(millis: &Value) -> Option<f64> {
+fn last(millis: &Value) -> Option<f64> {
     let seconds = |millis: f64| if millis > 0.0 { millis / 1e3 } else { f64::INFINITY };
     millis.as_array()?.iter().filter_map(Value::as_f64).map(seconds).reduce(f64::max)
 }

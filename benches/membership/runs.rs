@@ -1,8 +1,8 @@
 //! Starts and controls the child processes that run the Annulus and memberlist clusters.
 //!
-//! A cluster reads one command per line from standard input: `storm`, `idle SECONDS`, `kill` or `leave`. It replies
-//! with one line of JSON, and exits at end of input. `alarms` also uses `join` (join node 0 in another process),
-//! `knows NAME` (which nodes list that member), `record` (start recording deaths) and `deaths` (return them).
+//! A cluster reads one command per line from standard input: `storm`, `idle SECONDS` or `leave`. It replies with one
+//! line of JSON, and exits at end of input. `victims` also uses `join` (join node 0 in another process), `knows NAME`
+//! (which nodes list that member as live), `record` (start recording deaths) and `deaths` (return them).
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -102,11 +102,6 @@ impl Cluster {
     pub(crate) fn ask(&mut self, command: &str) -> Result<()> {
         self.tell(command)?;
         self.read_reply()
-    }
-
-    /// Returns a field of the latest reply that had it.
-    pub(crate) fn field(&self, name: &str) -> Option<&Value> {
-        self.results.get(name)
     }
 
     /// Stops the cluster and returns its results.

@@ -1,4 +1,4 @@
-// The commands for benches/membership/alarms.rs, whose clusters consist of several processes.
+// The commands for benches/membership/victims.rs, whose clusters consist of several processes.
 
 package main
 

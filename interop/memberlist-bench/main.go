@@ -1,5 +1,5 @@
 // memberlist-bench runs N members of HashiCorp's memberlist in one process on loopback addresses and measures joining,
-// idling, a kill and a leave. It reads commands, one a line, and answers each with one line of JSON. benches/membership
+// idling and a leave. It reads commands, one a line, and answers each with one line of JSON. benches/membership
 // runs it beside N Annulus nodes, which take the same commands and answer with the same keys
 // (benches/membership/cluster.rs).
 //
@@ -52,12 +52,8 @@ func main() {
 			result["rss_kb"] = float64(resident-before) / float64(*nodes)
 			result["anon_kb"] = float64(anonymous-anonymousBefore) / float64(*nodes)
 			answer(result)
-		case len(words) == 1 && words[0] == "kill":
-			kill := func(victim *memberlist.Memberlist) { _ = victim.Shutdown() }
-			answer(map[string]any{"dead_ms": cluster.removeLast(*limit, kill)})
 		case len(words) == 1 && words[0] == "leave":
-			leave := func(leaver *memberlist.Memberlist) { go leaver.Leave(*limit) }
-			answer(map[string]any{"left_ms": cluster.removeLast(*limit, leave)})
+			answer(map[string]any{"left_ms": cluster.lastLeaves(*limit)})
 		case len(words) == 1 && words[0] == "join":
 			answer(cluster.join())
 		case len(words) == 2 && words[0] == "knows":
@@ -206,14 +202,14 @@ func (c *cluster) idle(length time.Duration) map[string]any {
 	}
 }
 
-// removeLast stops the last member, and returns when each of the others saw that, in milliseconds, or 0 if it did not.
-func (c *cluster) removeLast(limit time.Duration, stop func(*memberlist.Memberlist)) []float64 {
+// lastLeaves makes the last member leave, and returns when each other saw that, in milliseconds, or 0 if it did not.
+func (c *cluster) lastLeaves(limit time.Duration) []float64 {
 	for len(c.departures) > 0 {
 		<-c.departures
 	}
 	last := len(c.members) - 1
 	start := time.Now()
-	stop(c.members[last])
+	go c.members[last].Leave(limit)
 	c.members = c.members[:last]
 	seen := make(map[int]float64)
 	timeout := time.After(limit)

@@ -53,6 +53,11 @@ impl FleetProcess {
         &self.child
     }
 
+    /// Kills the process with SIGKILL, and waits until it has exited.
+    pub fn kill(mut self) {
+        self.child.stop();
+    }
+
     /// Limits the wait for each reply. By default there is no limit.
     pub fn with_reply_timeout(mut self, timeout: Duration) -> Self {
         self.reply_timeout = timeout;
