@@ -1,9 +1,11 @@
 //! Runs a test in a network namespace with a bridge, to which it connects further namespaces. They end with their
 //! processes, and have no link to the machine's network.
 
+use std::io::Read as _;
 use std::net::Ipv4Addr;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
+use crate::child_process::ChildGuard;
 use crate::skip_or_fail;
 
 pub const BRIDGE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 254);
@@ -15,7 +17,8 @@ pub const ROLE: &str = "NAMESPACE_TEST_ROLE";
 pub fn copy_of_test(namespaces: &str, role: &str) -> Command {
     let mut command = Command::new("unshare");
     command.arg(namespaces).arg(std::env::current_exe().unwrap()).env(ROLE, role);
-    command.args([std::thread::current().name().unwrap(), "--exact", "--ignored", "--nocapture", "--test-threads=2"]);
+    command.args([std::thread::current().name().unwrap(), "--exact", "--include-ignored", "--nocapture"]);
+    command.arg("--test-threads=2");
     command
 }
 
@@ -56,4 +59,14 @@ pub fn connect(number: u8, pid: u32) {
     shell(&format!("ip link add v{number} up master br0 type veth peer name eth0 netns {pid}"));
     let script = format!("ip link set lo up; ip link set eth0 up; ip addr add {}/24 dev eth0", address(number));
     assert!(enter(pid).args(["sh", "-ec", &script]).status().unwrap().success(), "{script}");
+}
+
+/// Creates a namespace that is connected to the bridge, and returns the process that keeps it.
+pub fn new_host(number: u8) -> ChildGuard {
+    let mut command = Command::new("unshare");
+    command.args(["-n", "sh", "-c", "echo; exec cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut holder = ChildGuard::from(command.spawn().unwrap());
+    holder.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    connect(number, holder.id());
+    holder
 }

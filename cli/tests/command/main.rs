@@ -6,6 +6,7 @@
 mod agent;
 mod alerts;
 mod backup;
+mod crashes;
 mod custom_stores;
 mod demonstration;
 mod dev;

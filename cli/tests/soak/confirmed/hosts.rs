@@ -1,12 +1,9 @@
 //! Durable agents, each in a network namespace that outlasts its restarts.
 
-use std::io::Read as _;
-use std::process::{Command, Stdio};
-
 use annulus_testkit::child_process::ChildGuard;
 use annulus_testkit::cluster::agent::{Agent, AgentBuilder, annulus_command};
 use annulus_testkit::cluster::fleet::WAIT_TIMEOUT;
-use annulus_testkit::network::{address, connect, enter, shell};
+use annulus_testkit::network::{address, enter, new_host, shell};
 use annulus_testkit::wait_until;
 use serde_json::json;
 use tempfile::TempDir;
@@ -26,18 +23,9 @@ fn ip(node: usize) -> String {
     address(node as u8 + 1).to_string()
 }
 
-fn new_namespace(node: usize) -> ChildGuard {
-    let mut command = Command::new("unshare");
-    command.args(["-n", "sh", "-c", "echo; exec cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut holder = command.spawn().unwrap();
-    holder.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
-    connect(node as u8 + 1, holder.id());
-    holder.into()
-}
-
 impl Hosts {
     pub(super) async fn start() -> Self {
-        let holders = (0..NODES).map(new_namespace).collect();
+        let holders = (1..=NODES as u8).map(new_host).collect();
         let mut hosts = Self { agents: Vec::new(), holders, directory: TempDir::new().unwrap() };
         std::fs::write(hosts.directory.path().join("token"), TOKEN).unwrap();
         hosts.agents = (0..NODES).map(|node| hosts.spawn(node)).collect();
