@@ -2,6 +2,7 @@
 
 mod activity;
 mod counters;
+mod failover;
 mod full_stops;
 mod handoff;
 mod hot_spots;
