@@ -106,8 +106,8 @@
 //!   on, unless you wait for [`Node::confirm`]. Values survive a stop of all nodes in `node.data_dir`.
 //! - **Annulus does not store your data.** Lookups show which instances own a key. With the `rows` module, your service
 //!   supplies the storage, and Annulus replicates and moves the rows.
-//! - **Failure detection takes time.** With default settings, lookups return a crashed instance for about six seconds
-//!   with gossip (longer in large clusters), and for a minute with Consul or etcd.
+//! - **Failure detection takes time.** With default settings, gossip usually detects a crashed process within a second,
+//!   and a failed host after six seconds or more. With Consul or etcd, lookups return either for a minute.
 //! - **Every holder of the gossip key is fully trusted.** Beyond loopback, a node needs
 //!   [that key](config::ConfigBuilder::encryption_key) or an explicit alternative.
 //!

@@ -84,7 +84,7 @@ impl Overview {
         let mut commands = vec![
             ("ring".to_owned(), "list the ring's instances"),
             (format!("ring lookup {RING} user-42"), "find the owners of a key"),
-            (format!("dev kill {victim}"), "crash a node; it turns unhealthy in about 7 seconds"),
+            (format!("dev kill {victim}"), "crash a node; it turns unhealthy within seconds"),
             (format!("dev restart {victim}"), "bring it back with the same tokens"),
         ];
         if self.old_store.is_some() {
