@@ -326,11 +326,25 @@ impl Cluster {
 
     /// Stops a node and its service as if their process had crashed, without notifying other nodes.
     ///
+    /// The node's connections close and its ports refuse new ones, so its peers can notice the crash within a second.
+    /// To simulate a host that falls silent instead, [`cut`](Self::cut) the node off first.
+    ///
     /// # Panics
     /// Panics if the node is not running.
     pub fn kill(&mut self, number: usize) {
         let running = self.slots[number].running.take().expect("the node should be running");
         self.run(running.kill());
+    }
+
+    /// Kills a node whose address then stays silent until a node starts there. This is for Annulus's own tests, and may
+    /// change.
+    ///
+    /// # Panics
+    /// Panics if the node is not running.
+    #[doc(hidden)]
+    pub fn kill_host(&mut self, number: usize) {
+        self.network.set_down(self.gossip(number), true);
+        self.kill(number);
     }
 
     /// Shuts a node down gracefully, and returns the steps that it could not finish.
@@ -424,6 +438,7 @@ impl Cluster {
         let network = self.network.clone();
         let directory = self.directory.clone();
         let link = self.gossip(number);
+        network.set_down(link, false);
         let host = Host::new(number, config.node.address.clone(), link, network, directory, service.gate.clone());
         #[cfg(feature = "routing")]
         if !self.setup.services.is_empty() || !is_loopback(host.address()) {
@@ -523,6 +538,20 @@ impl Cluster {
     /// other way. Connections stall in both directions, as TCP does without acknowledgements.
     pub fn cut_one_way(&self, from: &[usize], to: &[usize]) {
         self.network.cut_one_way(&self.gossip_of(from), &self.gossip_of(to));
+    }
+
+    /// Like [`cut`](Self::cut), with a firewall that refuses and resets gossip's connections. This is for Annulus's own
+    /// tests, and may change.
+    #[doc(hidden)]
+    pub fn reject(&self, some: &[usize], others: &[usize]) {
+        self.network.reject(&self.gossip_of(some), &self.gossip_of(others));
+    }
+
+    /// Puts a proxy that closes idle connections in front of a node's gossip port. This is for Annulus's own tests, and
+    /// may change.
+    #[doc(hidden)]
+    pub fn add_proxy(&self, number: usize, idle_timeout: Duration) {
+        self.network.set_proxy(self.gossip(number), Some(idle_timeout));
     }
 
     /// Removes all network partitions.

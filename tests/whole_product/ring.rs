@@ -38,8 +38,9 @@ fn run(seed: u64) -> Outcome {
         plan.at(second).iter().for_each(|action| fleet.apply(action));
         fleet.pass_second();
 
+        let verdicts = &fleet.take_verdicts();
         let truth = &fleet.truth;
-        let moment = Moment { setup, truth, new_events: &truth.events[known..], views: &fleet.views() };
+        let moment = Moment { setup, truth, new_events: &truth.events[known..], views: &fleet.views(), verdicts };
         findings.now = truth.now;
         checks.run(&moment, &mut findings);
     }

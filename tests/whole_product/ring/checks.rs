@@ -1,25 +1,32 @@
 //! The guarantees about health. Each module states how it reads its guarantee.
 //!
-//! *Calm* is the time since the last fault ended: no cut, outage, pause, leave or wrong clock is in progress, although
-//! nodes may stay stopped.
+//! *Calm* is the time since the last fault ended: no fault of the network, outage, pause, leave or wrong clock is in
+//! progress, although nodes may stay stopped.
 
 mod deaths;
+mod false_alarms;
 mod forgetting;
 mod leaves;
 mod living;
 mod memory;
 mod newcomers;
+mod verdicts;
 
 use super::findings::Findings;
 use super::setup::Setup;
 use super::truth::{Event, Process, Truth};
-use super::view::View;
+use super::view::{Verdict, View};
 
 /// The checks that a batch of seeds must apply.
-pub(super) const ALL: [&str; 16] = [
+pub(super) const ALL: [&str; 21] = [
     deaths::BY_HEARTBEAT,
     deaths::DESPITE_FAULTS,
-    deaths::BY_GOSSIP,
+    verdicts::BY_SILENCE,
+    verdicts::BY_SILENCE_AFTER_LEAVES,
+    verdicts::QUICK,
+    verdicts::QUICK_AFTER_LEAVES,
+    verdicts::STOPPED,
+    false_alarms::NOT_EARLY,
     living::NOT_SKIPPED,
     memory::SAME_LOOKUPS,
     memory::READY,
@@ -42,6 +49,8 @@ pub(super) struct Moment<'a> {
     /// The events of that second.
     pub(super) new_events: &'a [Event],
     pub(super) views: &'a [View<'a>],
+    /// The deaths that nodes declared in that second.
+    pub(super) verdicts: &'a [Verdict],
 }
 
 impl Moment<'_> {
@@ -59,6 +68,7 @@ impl Moment<'_> {
 #[derive(Default)]
 pub(super) struct Checks {
     deaths: deaths::Deaths,
+    false_alarms: false_alarms::FalseAlarms,
     memory: memory::Memory,
     forgetting: forgetting::Forgetting,
     leaves: leaves::Leaves,
@@ -68,6 +78,8 @@ pub(super) struct Checks {
 impl Checks {
     pub(super) fn run(&mut self, moment: &Moment<'_>, findings: &mut Findings) {
         self.deaths.check(moment, findings);
+        verdicts::check(moment, findings);
+        self.false_alarms.check(moment, findings);
         living::check(moment, findings);
         self.memory.check(moment, findings);
         self.forgetting.check(moment, findings);

@@ -8,21 +8,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::testing::Cluster;
-use annulus::{Fault, LeaveReport, Node};
+use annulus::{Fault, LeaveReport, Node, NodeEvent};
 use annulus_testkit::cluster::runtime_file::RuntimeFile;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::plan::Action;
-use super::setup::{SERVER, Setup, Store, duration};
+use super::setup::{SERVER, Setup, Store, duration, id};
 use super::truth::{Change, Process, Truth};
-use super::view::View;
+use super::view::{Verdict, View};
 use crate::server::{Link, Server};
 use crate::{SECOND, replay};
 
 pub(super) struct Fleet {
     pub(super) truth: Truth,
     leaves: BTreeMap<usize, JoinHandle<LeaveReport>>,
+    /// The unread events of each node's last process.
+    events: BTreeMap<usize, BoxStream<'static, NodeEvent>>,
     cluster: Cluster,
     /// The cluster's time at second 0 of the history.
     begun: Duration,
@@ -59,7 +63,16 @@ impl Fleet {
 
         let begun = cluster.elapsed();
         let truth = Truth::new(setup);
-        let mut fleet = Self { truth, leaves: BTreeMap::new(), cluster, begun, server, runtime_file, addresses };
+        let mut fleet = Self {
+            truth,
+            leaves: BTreeMap::new(),
+            events: BTreeMap::new(),
+            cluster,
+            begun,
+            server,
+            runtime_file,
+            addresses,
+        };
         (0..setup.nodes).for_each(|node| fleet.record_start(node, false));
         fleet
     }
@@ -70,15 +83,34 @@ impl Fleet {
         staying.map(|number| View::of(number, self.cluster.node(number))).collect()
     }
 
+    /// Returns the deaths that nodes have declared since the last call, including those that were refuted at once.
+    pub(super) fn take_verdicts(&mut self) -> Vec<Verdict> {
+        let mut verdicts = Vec::new();
+        for (observer, events) in self.events.iter_mut().filter(|(node, _)| self.truth.stays(**node)) {
+            while let Some(event) = events.next().now_or_never().flatten() {
+                if let NodeEvent::MemberFailed { name, .. } = event {
+                    let member = (0..self.truth.setup.nodes).find(|node| id(*node) == name).unwrap();
+                    verdicts.push(Verdict { observer: *observer, member });
+                }
+            }
+        }
+        verdicts
+    }
+
     pub(super) fn apply(&mut self, action: &Action) {
         if !self.applies(action) {
             return;
         }
         let now = self.truth.now;
         match *action {
-            Action::Crash(node) => {
+            Action::Crash { node, host_dies } => {
                 self.leaves.remove(&node);
-                self.cluster.kill(node);
+                self.truth.machines[node].is_down = host_dies;
+                if host_dies {
+                    self.cluster.kill_host(node);
+                } else {
+                    self.cluster.kill(node);
+                }
                 self.truth.machines[node].process = None;
             }
             Action::Leave(node) => {
@@ -108,6 +140,26 @@ impl Fleet {
             }
             Action::Heal(ref side) => {
                 remove_first(&mut self.truth.cuts, side);
+                self.set_links();
+            }
+            Action::Reject(pair) => {
+                self.truth.rejected = Some(pair);
+                self.set_links();
+            }
+            Action::Accept(_) => {
+                self.truth.rejected = None;
+                self.set_links();
+            }
+            Action::Lose { percent } => {
+                self.cluster.lose(f64::from(percent) / 100.0);
+                self.truth.loses_packets = true;
+            }
+            Action::EndLoss => {
+                self.cluster.lose(0.0);
+                self.truth.loses_packets = false;
+            }
+            Action::AddProxy { node, idle } => {
+                self.truth.machines[node].proxy = Some(idle);
                 self.set_links();
             }
             Action::Outage { ref nodes, hangs } => {
@@ -142,11 +194,14 @@ impl Fleet {
     fn applies(&self, action: &Action) -> bool {
         let truth = &self.truth;
         match *action {
-            Action::Crash(node) | Action::Reload(node) => truth.process(node).is_some(),
+            Action::Crash { node, .. } | Action::Reload(node) => truth.process(node).is_some(),
             Action::Start { node, .. } => truth.process(node).is_none(),
             Action::Leave(node) | Action::KillActor { node, .. } => truth.stays(node),
             Action::Pause(node) | Action::FailRequest(node) => truth.runs(node),
-            Action::Resume(node) => truth.process(node).is_some() && !truth.runs(node),
+            Action::Resume(node) => truth.is_paused(node),
+            Action::Reject(_) => truth.rejected.is_none(),
+            Action::Accept(pair) => truth.rejected == Some(pair),
+            Action::EndLoss => truth.loses_packets,
             _ => true,
         }
     }
@@ -171,6 +226,8 @@ impl Fleet {
                 let unfinished = self.cluster.leave(node);
                 self.truth.machines[node].process = None;
                 self.truth.record(Change::Left { node, unfinished });
+                let has_only_leaves = self.truth.last_member_changes().iter().all(|event| event.change.is_leave());
+                self.truth.machines[node].has_left_in_order = has_only_leaves && self.truth.all_respond();
             }
         }
     }
@@ -181,6 +238,9 @@ impl Fleet {
         if let Some(address) = gossip_address {
             self.addresses.borrow_mut()[number] = address;
         }
+        self.events.insert(number, node.events().boxed());
+        self.truth.machines[number].is_down = false;
+        self.truth.machines[number].has_left_in_order = false;
         self.truth.machines[number].process = Some(Process {
             started: self.truth.now,
             runs_since: Some(self.truth.now),
@@ -203,12 +263,24 @@ impl Fleet {
         }
     }
 
-    /// Applies the current cuts to the nodes' current addresses.
+    /// Applies the current cuts, firewalls and proxies to the nodes' current addresses.
     fn set_links(&self) {
         self.cluster.heal();
         for side in &self.truth.cuts {
             let others = Vec::from_iter((0..self.truth.setup.nodes).filter(|node| !side.contains(node)));
-            self.cluster.cut(side, &others);
+            if self.truth.setup.cuts_reject {
+                self.cluster.reject(side, &others);
+            } else {
+                self.cluster.cut(side, &others);
+            }
+        }
+        if let Some([one, other]) = self.truth.rejected {
+            self.cluster.reject(&[one], &[other]);
+        }
+        for (node, machine) in self.truth.machines.iter().enumerate() {
+            if let Some(idle) = machine.proxy {
+                self.cluster.add_proxy(node, duration(idle));
+            }
         }
     }
 

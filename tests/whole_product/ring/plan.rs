@@ -2,7 +2,7 @@
 //!
 //! A plan has several rounds. In each, a few episodes overlap, and a calm stretch usually follows. Then comes a single
 //! crash, leave or split, which the fleet must handle as if it were its first fault. Half of all faults strike the same
-//! node.
+//! node. The plan ends with a scale-down and one more crash.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,11 @@ const ROUNDS: usize = 4;
 /// A change to the fleet. It is skipped if it does not apply, like the crash of a node that has stopped.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Action {
-    Crash(usize),
+    /// The host closes the process's connections and refuses new ones, unless it dies too.
+    Crash {
+        node: usize,
+        host_dies: bool,
+    },
     Leave(usize),
     Start {
         node: usize,
@@ -29,6 +33,18 @@ pub(super) enum Action {
     /// Separates these nodes from all others in gossip.
     Cut(Vec<usize>),
     Heal(Vec<usize>),
+    /// Lets a firewall reject all traffic between two nodes. There is at most one such pair.
+    Reject([usize; 2]),
+    Accept([usize; 2]),
+    Lose {
+        percent: u8,
+    },
+    EndLoss,
+    /// Puts a proxy in front of the node for the rest of the history. It closes idle connections.
+    AddProxy {
+        node: usize,
+        idle: Seconds,
+    },
     Outage {
         nodes: Vec<usize>,
         hangs: bool,
@@ -54,13 +70,17 @@ pub(super) enum Action {
 
 impl Action {
     /// The names of the faults that a batch of seeds must include.
-    pub(super) const NAMES: [&str; 12] = [
+    pub(super) const NAMES: [&str; 16] = [
         "crash",
+        "dead host",
         "leave",
         "return",
         "return at a new address",
         "pause",
         "cut",
+        "rejected pair",
+        "packet loss",
+        "proxy",
         "outage",
         "failed request",
         "ended watches",
@@ -72,19 +92,28 @@ impl Action {
     /// Returns the name of the fault that this action begins.
     pub(super) fn name(&self) -> Option<&'static str> {
         Some(match self {
-            Self::Crash(_) => "crash",
+            Self::Crash { host_dies: false, .. } => "crash",
+            Self::Crash { host_dies: true, .. } => "dead host",
             Self::Leave(_) => "leave",
             Self::Start { new_address: false, .. } => "return",
             Self::Start { new_address: true, .. } => "return at a new address",
             Self::Pause(_) => "pause",
             Self::Cut(_) => "cut",
+            Self::Reject(_) => "rejected pair",
+            Self::Lose { .. } => "packet loss",
+            Self::AddProxy { .. } => "proxy",
             Self::Outage { .. } => "outage",
             Self::FailRequest(_) => "failed request",
             Self::EndWatches => "ended watches",
             Self::SetClock { .. } => "clock step",
             Self::KillActor { .. } => "killed actor",
             Self::SetPrimary(_) => "flip",
-            Self::Resume(_) | Self::Heal(_) | Self::EndOutage(_) | Self::Reload(_) => return None,
+            Self::Resume(_)
+            | Self::Heal(_)
+            | Self::Accept(_)
+            | Self::EndLoss
+            | Self::EndOutage(_)
+            | Self::Reload(_) => return None,
         })
     }
 }
@@ -100,8 +129,10 @@ impl Plan {
         let mut rng = StdRng::seed_from_u64(!setup.seed);
         let unlucky = rng.random_range(0..setup.instances);
         let mut author = Author { setup, rng, unlucky, primary: setup.primary, plan: Self::default() };
+        author.proxies();
         author.plan.end = setup.timeout + 1;
         (0..ROUNDS).for_each(|_| author.round());
+        author.scale_down();
         author.plan
     }
 
@@ -122,6 +153,15 @@ struct Author {
 }
 
 impl Author {
+    fn proxies(&mut self) {
+        if !self.setup.uses(Store::Gossip) || self.rng.random_bool(0.7) {
+            return;
+        }
+        let nodes = if self.rng.random() { Vec::from_iter(0..self.setup.nodes) } else { self.group() };
+        let idle = self.pick(&[1, 5, 30]);
+        nodes.into_iter().for_each(|node| self.add(0, Action::AddProxy { node, idle }));
+    }
+
     fn round(&mut self) {
         let Setup { period, timeout, .. } = self.setup;
         let begin = self.plan.end;
@@ -151,11 +191,27 @@ impl Author {
         let may_split = self.setup.uses(Store::Gossip) && self.setup.auto_forget.is_some();
         match self.rng.random_range(0..10) {
             0..3 if may_split => self.add_cut(at, 4 * timeout),
-            0..7 => self.add(at, Action::Crash(node)),
+            0..7 => self.add_crash(at, node),
             7 => self.add(at, Action::Leave(node)),
             _ => return,
         }
         self.plan.end += self.pick(&[timeout, timeout + 2 * period, 3 * timeout + 2 * period]);
+    }
+
+    /// Some nodes leave within seconds of each other. Of the two or more that stay, one then crashes.
+    fn scale_down(&mut self) {
+        let Setup { period, timeout, .. } = self.setup;
+        let mut nodes = Vec::from_iter(0..self.setup.nodes);
+        nodes.shuffle(&mut self.rng);
+        let leavers = self.rng.random_range(1..=nodes.len() - 2);
+        let mut at = self.plan.end + timeout;
+        for node in nodes.drain(..leavers) {
+            at += self.rng.random_range(0..3);
+            self.add(at, Action::Leave(node));
+        }
+        at += self.rng.random_range(2..=period);
+        self.add_crash(at, nodes[0]);
+        self.plan.end += self.setup.auto_forget.map_or(1, |periods| periods + 1) * timeout + 2 * period;
     }
 
     fn episodes(&self) -> Vec<Episode> {
@@ -171,6 +227,7 @@ impl Author {
         ];
         if self.setup.uses(Store::Gossip) {
             episodes.extend([Self::partition as Episode, Self::partition, Self::leave_behind_cut]);
+            episodes.extend([Self::rejected_pair as Episode, Self::rejected_pair, Self::packet_loss, Self::restart]);
         }
         if self.setup.uses(Store::Central) {
             episodes.extend([Self::outage as Episode, Self::flaky_store, Self::flaky_store]);
@@ -183,15 +240,23 @@ impl Author {
 
     fn crash(&mut self, at: Seconds) {
         let node = self.node();
-        self.add(at, Action::Crash(node));
+        self.add_crash(at, node);
         self.maybe_return(at, node);
+    }
+
+    /// The node returns at its address within a second.
+    fn restart(&mut self, at: Seconds) {
+        let node = self.node();
+        let delay = self.rng.random_range(0..=1);
+        self.add(at, Action::Crash { node, host_dies: false });
+        self.add(at + delay, Action::Start { node, new_address: false });
     }
 
     /// The node returns before gossip has given up its old address.
     fn replace_pod(&mut self, at: Seconds) {
         let node = self.node();
         let delay = self.rng.random_range(1..10);
-        self.add(at, Action::Crash(node));
+        self.add_crash(at, node);
         self.add(at + delay, Action::Start { node, new_address: true });
     }
 
@@ -241,7 +306,11 @@ impl Author {
         let is_orderly = self.rng.random();
         let length = self.length();
         for node in (zone..self.setup.nodes).step_by(ZONES) {
-            self.add(at, if is_orderly { Action::Leave(node) } else { Action::Crash(node) });
+            if is_orderly {
+                self.add(at, Action::Leave(node));
+            } else {
+                self.add_crash(at, node);
+            }
             self.start(at + length, node);
         }
     }
@@ -259,6 +328,21 @@ impl Author {
     fn partition(&mut self, at: Seconds) {
         let length = self.length();
         self.add_cut(at, length);
+    }
+
+    fn rejected_pair(&mut self, at: Seconds) {
+        let one = self.node();
+        let other = (one + self.rng.random_range(1..self.setup.nodes)) % self.setup.nodes;
+        let length = self.length();
+        self.add(at, Action::Reject([one, other]));
+        self.add(at + length, Action::Accept([one, other]));
+    }
+
+    fn packet_loss(&mut self, at: Seconds) {
+        let percent = self.pick(&[5, 15, 30]);
+        let length = self.length();
+        self.add(at, Action::Lose { percent });
+        self.add(at + length, Action::EndLoss);
     }
 
     fn leave_behind_cut(&mut self, at: Seconds) {
@@ -299,6 +383,12 @@ impl Author {
         }
     }
 
+    /// Only gossip can distinguish a dead host from a dead process.
+    fn add_crash(&mut self, at: Seconds, node: usize) {
+        let host_dies = self.setup.uses(Store::Gossip) && self.rng.random_bool(0.4);
+        self.add(at, Action::Crash { node, host_dies });
+    }
+
     fn add_cut(&mut self, at: Seconds, length: Seconds) {
         let side = self.group();
         self.add(at, Action::Cut(side.clone()));
@@ -315,7 +405,7 @@ impl Author {
     fn crash_around(&mut self, at: Seconds) {
         let node = self.instance();
         let offset = self.rng.random_range(-self.setup.timeout / 2..self.setup.timeout);
-        self.add(at + offset, Action::Crash(node));
+        self.add_crash(at + offset, node);
     }
 
     /// Otherwise the node stays away until the end of the round, or longer.

@@ -55,6 +55,8 @@ pub(super) struct Setup {
     pub(super) period: Seconds,
     pub(super) timeout: Seconds,
     pub(super) min_ready: Seconds,
+    /// Whether a cut refuses and resets connections. Otherwise they hang.
+    pub(super) cuts_reject: bool,
 }
 
 impl Setup {
@@ -78,11 +80,17 @@ impl Setup {
             period,
             timeout: 4 * period,
             min_ready: if rng.random() { period } else { 0 },
+            cuts_reject: rng.random_bool(0.3),
         }
     }
 
     pub(super) fn uses(&self, store: Store) -> bool {
         self.mirrors || self.primary == store
+    }
+
+    /// Returns whether lookups skip an instance whose member is dead or has left.
+    pub(super) fn heeds_members(&self) -> bool {
+        !self.uses(Store::Central) && self.strategy != LookupStrategy::Dskit
     }
 
     /// Returns the documented timeout of a request to the central store.

@@ -27,12 +27,15 @@ pub(super) enum Change {
 impl Change {
     /// Returns whether a process has stopped or begun to run, or a link between members has changed.
     pub(super) fn affects_members(&self) -> bool {
-        use Action::{Crash, Cut, Heal, Leave, Pause, Resume, Start};
-        matches!(
-            self,
-            Self::Left { .. }
-                | Self::Applied(Crash(_) | Leave(_) | Start { .. } | Pause(_) | Resume(_) | Cut(_) | Heal(_))
-        )
+        use Action::{Accept, Crash, Cut, EndLoss, Heal, Lose, Pause, Reject, Resume, Start};
+        self.is_leave()
+            || matches!(self, Self::Applied(Crash { .. } | Start { .. } | Pause(_) | Resume(_)))
+            || matches!(self, Self::Applied(Cut(_) | Heal(_) | Reject(_) | Accept(_) | Lose { .. } | EndLoss))
+    }
+
+    /// Returns whether a leave has begun or ended.
+    pub(super) fn is_leave(&self) -> bool {
+        matches!(self, Self::Left { .. } | Self::Applied(Action::Leave(_)))
     }
 }
 
@@ -53,6 +56,12 @@ pub(super) struct Process {
 #[derive(Default)]
 pub(super) struct Machine {
     pub(super) process: Option<Process>,
+    /// Whether the last process has left while nothing but other leaves disturbed the members.
+    pub(super) has_left_in_order: bool,
+    /// Whether the host has died with the last process.
+    pub(super) is_down: bool,
+    /// The idle timeout of the proxy in front of the node, if there is one.
+    pub(super) proxy: Option<Seconds>,
     pub(super) clock_ahead: Seconds,
     /// The last time at which a process ran here.
     pub(super) last_ran: Seconds,
@@ -68,6 +77,9 @@ pub(super) struct Truth {
     pub(super) machines: Vec<Machine>,
     /// One side of each current cut.
     pub(super) cuts: Vec<Vec<usize>>,
+    /// The two nodes between which a firewall rejects all traffic.
+    pub(super) rejected: Option<[usize; 2]>,
+    pub(super) loses_packets: bool,
     /// The nodes that each current outage affects.
     pub(super) outages: Vec<Vec<usize>>,
     pub(super) events: Vec<Event>,
@@ -76,7 +88,16 @@ pub(super) struct Truth {
 impl Truth {
     pub(super) fn new(setup: Setup) -> Self {
         let machines = Vec::from_iter((0..setup.nodes).map(|_| Machine::default()));
-        Self { setup, now: 0, machines, cuts: Vec::new(), outages: Vec::new(), events: Vec::new() }
+        Self {
+            setup,
+            now: 0,
+            machines,
+            cuts: Vec::new(),
+            rejected: None,
+            loses_packets: false,
+            outages: Vec::new(),
+            events: Vec::new(),
+        }
     }
 
     pub(super) fn record(&mut self, change: Change) {
@@ -109,7 +130,14 @@ impl Truth {
         self.running().filter(|node| *node < self.setup.instances)
     }
 
+    /// Returns whether gossip passes between two nodes, directly or through a third.
     pub(super) fn are_linked(&self, one: usize, other: usize) -> bool {
+        let is_rejected = self.rejected == Some([one, other]) || self.rejected == Some([other, one]);
+        let is_relay = |node| node != one && node != other && self.share_side(node, one);
+        self.share_side(one, other) && (!is_rejected || self.running().any(is_relay))
+    }
+
+    fn share_side(&self, one: usize, other: usize) -> bool {
         self.cuts.iter().all(|side| side.contains(&one) == side.contains(&other))
     }
 
@@ -126,9 +154,19 @@ impl Truth {
         }
     }
 
-    /// Returns whether no cut, pause or leave is in progress.
+    pub(super) fn is_paused(&self, node: usize) -> bool {
+        self.process(node).is_some() && !self.runs(node)
+    }
+
+    /// Returns whether the network has no fault, and no process is paused.
+    pub(super) fn all_respond(&self) -> bool {
+        let has_faults = !self.cuts.is_empty() || self.rejected.is_some() || self.loses_packets;
+        !has_faults && !(0..self.setup.nodes).any(|node| self.is_paused(node))
+    }
+
+    /// Returns whether no fault of the network, pause or leave is in progress.
     pub(super) fn is_connected(&self) -> bool {
-        self.cuts.is_empty() && (0..self.setup.nodes).all(|node| self.process(node).is_none() || self.stays(node))
+        self.all_respond() && self.running().all(|node| self.stays(node))
     }
 
     /// Returns the time since any fault began or ended.
@@ -145,6 +183,14 @@ impl Truth {
     /// Returns the events from this time on, latest first.
     pub(super) fn since(&self, time: Seconds) -> impl Iterator<Item = &Event> {
         self.events.iter().rev().take_while(move |event| event.at >= time)
+    }
+
+    /// Returns the changes to members and their links since these were last unchanged for a heartbeat timeout, latest
+    /// first. The last change is included however old it is.
+    pub(super) fn last_member_changes(&self) -> Vec<&Event> {
+        let changes = Vec::from_iter(self.since(0).filter(|event| event.change.affects_members()));
+        let mut series = changes.chunk_by(|later, earlier| later.at - earlier.at <= self.setup.timeout);
+        series.next().unwrap_or_default().to_vec()
     }
 
     /// Returns the number of changes to members and their links from this time on.

@@ -12,6 +12,13 @@ use super::setup::id;
 /// The number of keys whose lookups are compared. They are spread evenly over the token space.
 const KEYS: u32 = 8;
 
+/// A node has declared a member dead.
+#[derive(Clone, Copy)]
+pub(super) struct Verdict {
+    pub(super) observer: usize,
+    pub(super) member: usize,
+}
+
 pub(super) struct View<'a> {
     pub(super) number: usize,
     node: &'a Node,

@@ -1,21 +1,16 @@
 //! A dead instance leaves the lookups within the documented time, whatever happened before.
 //!
-//! **By heartbeat**, that time is a timeout and a period in which the observer ran and could read its store. A paused
+//! By heartbeat, that time is a timeout and a period in which the observer ran and could read its store. A paused
 //! instance counts as dead. A failed request costs the observer a second, and an outage lasts until a request that
 //! began in it has timed out.
 //!
 //! A wrong clock does not move this deadline, because an observer can age a heartbeat from when it first saw it. In
 //! gossip, a heartbeat that is dated after the death can first arrive when a link or a peer returns. The time then
 //! starts again, with half a timeout for the delivery, but ends when the heartbeat has expired by its date.
-//!
-//! **Gossip's verdict** applies to a ring that is only in gossip, without `lookup_strategy: dskit`, while at most half
-//! of it is dead. The manual gives its time for one crash in a connected fleet, so no member or link may have changed
-//! since a heartbeat timeout before the crash. Earlier faults, wrong clocks and killed actors are no excuse.
 
 use std::collections::BTreeMap;
 
 use annulus::Operation;
-use annulus::ring::LookupStrategy;
 
 use super::Moment;
 use crate::ring::Seconds;
@@ -26,11 +21,6 @@ use crate::ring::truth::{Change, Truth};
 
 pub(super) const BY_HEARTBEAT: &str = "a dead instance leaves the lookups";
 pub(super) const DESPITE_FAULTS: &str = "a dead instance leaves the lookups despite later faults";
-pub(super) const BY_GOSSIP: &str = "a crashed instance leaves the lookups by gossip's verdict";
-
-/// The verdict takes about six seconds, and longer if the random order of probes is unlucky. No heartbeat expires
-/// within this time.
-const VERDICT_TIME: Seconds = 14;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Pair {
@@ -48,7 +38,6 @@ impl Deaths {
     pub(super) fn check(&mut self, moment: &Moment<'_>, findings: &mut Findings) {
         self.follow_events(moment);
         self.check_heartbeats(moment, findings);
-        check_verdict(moment, findings);
     }
 
     fn follow_events(&mut self, moment: &Moment<'_>) {
@@ -58,7 +47,7 @@ impl Deaths {
                     self.time_left.retain(|pair, _| pair.dead != node && pair.observer != node);
                 }
                 Change::Applied(Action::Resume(node)) => self.time_left.retain(|pair, _| pair.dead != node),
-                Change::Applied(Action::Heal(_)) | Change::Flipped(_) => {}
+                Change::Applied(Action::Heal(_) | Action::Accept(_)) | Change::Flipped(_) => {}
                 _ => continue,
             }
             if moment.setup.uses(Store::Gossip) {
@@ -100,28 +89,6 @@ impl Deaths {
                 });
             }
         }
-    }
-}
-
-fn check_verdict(moment: &Moment<'_>, findings: &mut Findings) {
-    let Moment { setup, truth, .. } = *moment;
-    if setup.uses(Store::Central) || setup.strategy == LookupStrategy::Dskit || !truth.is_connected() {
-        return;
-    }
-    let Some(last) = truth.since(0).find(|event| event.change.affects_members()) else { return };
-    let Change::Applied(Action::Crash(dead)) = last.change else { return };
-    let is_due = (VERDICT_TIME..=setup.timeout).contains(&(truth.now - last.at));
-    if !is_due || dead >= setup.instances || truth.member_changes_since(last.at - setup.timeout) > 1 {
-        return;
-    }
-    let living = truth.running_instances().count();
-    for view in moment.views.iter().filter(|view| moment.dead_entries(view).len() <= living) {
-        let observer = view.number;
-        findings.check(BY_GOSSIP, !view.uses(dead, Operation::Read), || {
-            let details = format!("node-{observer} uses node-{dead}, which crashed at {} s", last.at);
-            let is_live = view.member(dead).is_some_and(|member| member.is_live());
-            Violation::new(if is_live { "the verdict is late" } else { "the verdict is ignored" }, details)
-        });
     }
 }
 

@@ -5,8 +5,9 @@
 //! the links change again, or a node on the smaller side flips or starts, and so reads another ring.
 //!
 //! **A death** is apart from others if no member or link changed within two timeouts before it, none was lost within
-//! two timeouts after it, and an instance that saw it still runs. Any death must be forgotten while most of the ring
-//! runs. The deadline is the configured time in calm, plus the timeout and period that a node waits after a fault.
+//! two timeouts after it, and an instance that saw it still runs. Orderly leaves do not count. Any death must be
+//! forgotten while most of the ring runs. The deadline is the configured time in calm, plus the timeout and period that
+//! a node waits after a fault.
 
 use super::Moment;
 use crate::ring::Seconds;
@@ -46,7 +47,7 @@ impl Forgetting {
         for event in moment.new_events {
             match &event.change {
                 Change::Applied(Action::Cut(side)) => self.split = split_of(truth, side, event.at),
-                Change::Applied(Action::Heal(_)) => self.split = None,
+                Change::Applied(Action::Heal(_) | Action::Reject(_)) => self.split = None,
                 Change::Applied(Action::Start { node, .. }) | Change::Flipped(node) => {
                     self.split.take_if(|split| truth.are_linked(*node, split.smaller));
                 }
@@ -62,7 +63,7 @@ pub(super) fn deadline(setup: Setup, periods: Seconds) -> Seconds {
 }
 
 fn split_of(truth: &Truth, side: &[usize], at: Seconds) -> Option<Split> {
-    if truth.cuts.len() > 1 || truth.member_changes_since(at - truth.setup.timeout) > 1 {
+    if truth.cuts.len() > 1 || truth.rejected.is_some() || truth.member_changes_since(at - truth.setup.timeout) > 1 {
         return None;
     }
     let (inside, outside): (Vec<_>, Vec<_>) = truth.running_instances().partition(|node| side.contains(node));
@@ -106,7 +107,11 @@ fn is_apart(truth: &Truth, dead: usize) -> bool {
     let near = truth.since(died - 2 * timeout).filter(|event| event.at < died + 2 * timeout);
     let mut changes = near.filter(|event| event.change.affects_members());
     let is_alone = changes.all(|event| match event.change {
-        Change::Applied(Action::Crash(node) | Action::Leave(node)) | Change::Left { node, .. } => node == dead,
+        Change::Applied(Action::Crash { node, .. }) => node == dead,
+        Change::Applied(Action::Leave(node)) | Change::Left { node, .. } => {
+            let machine = &truth.machines[node];
+            node == dead || (machine.has_left_in_order && machine.last_ran < died)
+        }
         Change::Applied(Action::Start { .. }) => event.at > died,
         _ => false,
     });

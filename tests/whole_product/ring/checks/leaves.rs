@@ -106,10 +106,9 @@ impl Leaves {
             self.clean.insert(node, CleanLeave { ended: truth.now, peers });
         }
 
-        let is_leave = |change: &Change| matches!(change, Change::Left { .. } | Change::Applied(Action::Leave(_)));
         let staying = truth.running().filter(|other| truth.stays(*other)).count();
         let has_fleet = !truth.setup.uses(Store::Gossip) || 2 * staying >= truth.setup.nodes - 1;
-        if leave.began_in_calm && has_fleet && truth.since(leave.begun).all(|event| is_leave(&event.change)) {
+        if leave.began_in_calm && has_fleet && truth.since(leave.begun).all(|event| event.change.is_leave()) {
             findings.check(CALM_IS_CLEAN, is_clean, || Violation::new("unfinished", describe()));
         }
     }
