@@ -16,6 +16,7 @@ mod durable;
 mod etcd;
 mod failover;
 mod json_values;
+mod large_maps;
 mod large_writes;
 mod local_copies;
 mod long_queues;

@@ -51,6 +51,7 @@ pub use self::message::{GossipConfig, GossipStats, Input, KeyInfo, Output};
 use self::repair::compact::ComparisonSchedule;
 use self::repair::digests::Digests;
 use self::repair::fallback::Fallback;
+use self::repair::outline::index::Indexes;
 pub use self::spread::confirm::{Claim, Discarded};
 use self::spread::duplicates::DuplicateFilter;
 pub use self::spread::push_pull::IncomingState;
@@ -76,6 +77,7 @@ pub struct GossipStore {
     contents: Contents,
     stats: GossipStats,
     digests: Digests,
+    indexes: Indexes,
     comparison: ComparisonSchedule,
     fallback: Fallback,
     peers: Arc<[Peer]>,
@@ -110,6 +112,7 @@ impl GossipStore {
             contents,
             stats,
             digests: Digests::default(),
+            indexes: Indexes::default(),
             comparison,
             fallback: Fallback::default(),
             peers: Arc::default(),
@@ -163,6 +166,7 @@ impl GossipStore {
             }
             Input::Tick => {
                 self.sweep(now);
+                self.indexes.expire(now.mono);
                 self.continue_repetition(now);
                 self.repair().check_reply(now.mono);
                 self.repair().compare_if_due(now);
@@ -186,7 +190,9 @@ impl GossipStore {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let sweep = self.contents.lock().next_sweep;
-        [sweep, self.comparison.at, self.fallback.reply_due, self.repetition.due].into_iter().flatten().min()
+        let timers =
+            [sweep, self.comparison.at, self.fallback.reply_due, self.repetition.due, self.indexes.next_expiry()];
+        timers.into_iter().flatten().min()
     }
 
     /// Returns the current entry, or `None` if the key is missing or deleted.

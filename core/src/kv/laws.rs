@@ -22,6 +22,8 @@ pub enum Law {
     Change,
     /// Joining the result of [`Mergeable::delta`] into the old value produces the new value.
     Delta,
+    /// Joining the [parts](Mergeable::part) for all entries produces the value, if the type has parts.
+    Part,
 }
 
 /// A violation of a merge law.
@@ -42,6 +44,7 @@ impl fmt::Display for BrokenLaw {
             Law::Associative => "join must be associative (the grouping of three values does not matter)",
             Law::Change => "join must return exactly the change that it made, or None if it made none",
             Law::Delta => "joining the delta into the old value must produce the new value",
+            Law::Part => "joining the parts for all names in the content must produce the value",
         };
         write!(f, "{law}: {}", self.example)
     }
@@ -83,6 +86,13 @@ pub fn check<T: Mergeable + PartialEq>(samples: &[T], now: Now) -> Result<(), Br
         let (same, change) = join(a, a);
         if same != *a || change.is_some() {
             return broken(Law::Idempotent, format!("{a:?} joined with itself gave {same:?}, and returned {change:?}"));
+        }
+        let Some(empty) = a.part(&[]) else { continue };
+        let names = a.content();
+        let parts = names.iter().filter_map(|name| a.part(&[name]));
+        let joined = parts.fold(empty, |joined, part| join(&joined, &part).0);
+        if joined != *a {
+            return broken(Law::Part, format!("the parts of {a:?} gave {joined:?}"));
         }
     }
     for (a, b) in samples.iter().flat_map(|a| samples.iter().map(move |b| (a, b))) {
@@ -161,6 +171,10 @@ mod tests {
             Vec::new()
         }
 
+        fn part(&self, _: &[&str]) -> Option<Self> {
+            (RULE == 'p').then_some(Self(0))
+        }
+
         fn remove_tombstones(&mut self, _: Option<i64>) -> usize {
             0
         }
@@ -183,6 +197,7 @@ mod tests {
         assert_eq!(law::<'d'>(), Some(Law::Associative));
         assert_eq!(law::<'q'>(), Some(Law::Change));
         assert_eq!(law::<'n'>(), Some(Law::Delta));
+        assert_eq!(law::<'p'>(), Some(Law::Part));
     }
 
     #[test]

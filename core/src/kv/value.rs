@@ -42,6 +42,16 @@ pub trait Mergeable: Clone + fmt::Debug + Send + Sync + 'static {
         names.into_iter().collect()
     }
 
+    /// Returns a copy with only the named entries and tombstones, skipping the names that the value lacks. Joining the
+    /// parts for all names in [`Mergeable::content`] must give the value again.
+    ///
+    /// Gossip then repairs a large value by sending only the entries that differ. With the default, `None`, it sends
+    /// the whole value.
+    fn part(&self, names: &[&str]) -> Option<Self> {
+        let _ = names;
+        None
+    }
+
     /// Removes tombstones older than `before_unix_secs`, or all of them for `None`, and returns their number. The
     /// default removes none, which suits types without removals.
     fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {
@@ -101,6 +111,27 @@ pub trait Mergeable: Clone + fmt::Debug + Send + Sync + 'static {
     fn removes_from(&self, stored: &Self) -> bool {
         let _ = stored;
         false
+    }
+
+    /// Like [`Mergeable::content`], but also names the entries of nested maps. Only built-in types implement this, and
+    /// it may change.
+    #[doc(hidden)]
+    fn paths(&self) -> Vec<String> {
+        self.content()
+    }
+
+    /// Like [`Mergeable::part`], for [paths](Mergeable::paths). Only built-in types implement this, and it may change.
+    #[doc(hidden)]
+    fn part_at(&self, paths: &[&str]) -> Option<Self> {
+        self.part(paths)
+    }
+
+    /// Returns at least the paths at which the two values differ, including tombstones and stamps. Returns `None` if
+    /// that needs a visit to every entry. Only built-in types implement this, and it may change.
+    #[doc(hidden)]
+    fn changed_paths(&self, earlier: &Self) -> Option<Vec<String>> {
+        let _ = earlier;
+        None
     }
 }
 
@@ -301,6 +332,26 @@ impl Value {
     /// See [`Mergeable::recreated_after`].
     pub(super) fn recreated_after(&self, other: &Self, forgotten: ForgottenRemovals) -> Option<Self> {
         self.erased().recreated_after(other.erased(), forgotten)
+    }
+
+    /// See [`Mergeable::paths`]. Returns `None` if the type's code panicked.
+    pub(super) fn paths(&self) -> Option<Vec<String>> {
+        self.erased().paths()
+    }
+
+    /// See [`Mergeable::part_at`].
+    pub(super) fn part_at(&self, paths: &[&str]) -> Option<Self> {
+        self.erased().part_at(paths)
+    }
+
+    /// Returns `true` if the type can be [split into its entries](Mergeable::part).
+    pub(super) fn has_parts(&self) -> bool {
+        self.part_at(&[]).is_some()
+    }
+
+    /// See [`Mergeable::changed_paths`].
+    pub(super) fn changed_paths(&self, earlier: &Self) -> Option<Vec<String>> {
+        self.erased().changed_paths(earlier.erased())
     }
 
     /// Returns `true` if this change only removes entries that `stored` does not have.

@@ -25,6 +25,7 @@
 //! | 12 fetch | ids of updates, 8 bytes each |
 //! | 13 updates | per update its length (4 bytes) and its bytes |
 //! | 14 crash | a [`CrashMessage`] |
+//! | 15 reconcile | a step in the repair of one map, in protobuf (`kv/gossip/repair/outline/message.rs`) |
 //!
 //! Kind 9 is a [transfer](crate::kv::gossip::transfer), which has its own layout and travels only on streams.
 
@@ -46,6 +47,9 @@ pub const MAGIC: u8 = 0x07;
 /// The kind of [`CompactMessage::Save`].
 pub(crate) const SAVE: u8 = 10;
 
+/// The kind of [`CompactMessage::Reconcile`].
+pub(crate) const RECONCILE: u8 = 15;
+
 const ANNOUNCE: u8 = 11;
 const FETCH: u8 = 12;
 const UPDATES: u8 = 13;
@@ -54,6 +58,9 @@ const CRASH: u8 = 14;
 /// Maximum encoded size of a beat, in bytes, if its timestamp is within a minute of the first beat's in the same
 /// message.
 pub const BEAT_LEN: usize = 10;
+
+/// Minimum encoded size of a symbol, in bytes.
+pub(crate) const SYMBOL_LEN: usize = 13;
 
 /// One cell of a sketch, which summarizes a set of digests. See [`kv::gossip`](crate::kv::gossip).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -100,6 +107,8 @@ pub enum CompactMessage {
     Sketch(Vec<Symbol>),
     /// Requests a sketch with this many symbols, because the previous one was too small to find the differences.
     RequestSketch(u32),
+    /// A step in finding the entries in which two copies of a map differ. The gossip store decodes it.
+    Reconcile(Bytes),
     /// Asks the receiver to store entries and acknowledge them.
     Store {
         /// The request ID, repeated in the acknowledgement.
@@ -219,13 +228,8 @@ impl Compact {
                 out.put_u64_le(*sum);
                 put_beats(&mut out, stale);
             }
-            CompactMessage::Sketch(symbols) => {
-                for Symbol { sum, check, count } in symbols {
-                    out.put_u64_le(*sum);
-                    out.put_u32_le(*check);
-                    put_signed(&mut out, i64::from(*count));
-                }
-            }
+            CompactMessage::Sketch(symbols) => put_symbols(&mut out, symbols),
+            CompactMessage::Reconcile(step) => out.put_slice(step),
             CompactMessage::RequestSketch(symbols) => out.put_u32_le(*symbols),
             CompactMessage::Store { id, pairs } | CompactMessage::Save { id, pairs } => {
                 out.put_u64_le(*id);
@@ -268,16 +272,8 @@ impl Compact {
                 pairs: std::mem::take(&mut bytes),
             },
             4 => CompactMessage::Compare { sum: bytes.try_get_u64_le().map_err(short)?, stale: get_beats(&mut bytes)? },
-            5 => {
-                let mut symbols = Vec::with_capacity(bytes.len() / 13);
-                while bytes.has_remaining() {
-                    let sum = bytes.try_get_u64_le().map_err(short)?;
-                    let check = bytes.try_get_u32_le().map_err(short)?;
-                    let count = i32::try_from(get_signed(&mut bytes)?).map_err(|_| CompactError::Damaged)?;
-                    symbols.push(Symbol { sum, check, count });
-                }
-                CompactMessage::Sketch(symbols)
-            }
+            5 => CompactMessage::Sketch(get_symbols(&mut bytes)?),
+            RECONCILE => CompactMessage::Reconcile(std::mem::take(&mut bytes)),
             6 => CompactMessage::RequestSketch(bytes.try_get_u32_le().map_err(short)?),
             7 => {
                 CompactMessage::Store { id: bytes.try_get_u64_le().map_err(short)?, pairs: std::mem::take(&mut bytes) }
@@ -308,6 +304,7 @@ impl CompactMessage {
             Self::Compare { .. } => 4,
             Self::Sketch(_) => 5,
             Self::RequestSketch(_) => 6,
+            Self::Reconcile(_) => RECONCILE,
             Self::Store { .. } => 7,
             Self::Stored { .. } => 8,
             Self::Save { .. } => SAVE,
@@ -325,6 +322,25 @@ fn get_hashes(bytes: &mut Bytes) -> Result<Vec<u64>, CompactError> {
         hashes.push(bytes.try_get_u64_le().map_err(|_| CompactError::Truncated)?);
     }
     Ok(hashes)
+}
+
+pub(crate) fn put_symbols(out: &mut BytesMut, symbols: &[Symbol]) {
+    for Symbol { sum, check, count } in symbols {
+        out.put_u64_le(*sum);
+        out.put_u32_le(*check);
+        put_signed(out, i64::from(*count));
+    }
+}
+
+pub(crate) fn get_symbols(bytes: &mut Bytes) -> Result<Vec<Symbol>, CompactError> {
+    let mut symbols = Vec::with_capacity(bytes.len() / SYMBOL_LEN);
+    while bytes.has_remaining() {
+        let sum = bytes.try_get_u64_le().map_err(|_| CompactError::Truncated)?;
+        let check = bytes.try_get_u32_le().map_err(|_| CompactError::Truncated)?;
+        let count = i32::try_from(get_signed(bytes)?).map_err(|_| CompactError::Damaged)?;
+        symbols.push(Symbol { sum, check, count });
+    }
+    Ok(symbols)
 }
 
 fn put_beats(out: &mut BytesMut, beats: &[Beat]) {
@@ -432,6 +448,7 @@ mod tests {
             (any::<u64>(), beats()).prop_map(|(sum, stale)| CompactMessage::Compare { sum, stale }),
             proptest::collection::vec(symbol, 0..20).prop_map(CompactMessage::Sketch),
             any::<u32>().prop_map(CompactMessage::RequestSketch),
+            bytes().prop_map(CompactMessage::Reconcile),
             (any::<u64>(), bytes()).prop_map(|(id, pairs)| CompactMessage::Store { id, pairs }),
             (any::<u64>(), bytes()).prop_map(|(id, pairs)| CompactMessage::Save { id, pairs }),
             (any::<u64>(), any::<i64>()).prop_map(|(id, unix_millis)| CompactMessage::Stored { id, unix_millis }),
@@ -450,7 +467,7 @@ mod tests {
         }
 
         #[test]
-        fn hostile_bytes_are_refused_or_read(mut bytes in proptest::collection::vec(any::<u8>(), 0..80), kind in 0_u8..15) {
+        fn hostile_bytes_are_refused_or_read(mut bytes in proptest::collection::vec(any::<u8>(), 0..80), kind in 0_u8..17) {
             for (at, byte) in [MAGIC, kind, 1, b'n'].into_iter().enumerate() {
                 if let Some(place) = bytes.get_mut(at) {
                     *place = byte;

@@ -19,6 +19,7 @@ const RETURNED_LATE_TTL: Duration = Duration::from_secs(3600);
 pub(super) fn fleet(members: &[Arc<Member>], own: &NodeName) -> Fleet {
     let mut fleet = Fleet::default();
     fleet.lacks_gossip_primary = true;
+    fleet.repairs_entries = true;
     for member in members {
         let is_own = member.name == *own;
         let trailer = Trailer::of(&member.announced);
@@ -47,6 +48,8 @@ pub(super) fn fleet(members: &[Arc<Member>], own: &NodeName) -> Fleet {
         }
         // An observer neither writes nor compares digests, so its window and its stores do not matter.
         fleet.lacks_window |= !trailer.observer && trailer.removals.is_none_or(|window| window.central_primary);
+        // The trailer has no room for another entry. Every version with process tags also repairs entries.
+        fleet.repairs_entries &= trailer.observer || trailer.tag.is_some();
         fleet.has_windowless |= !trailer.observer && trailer.removals.is_none();
         fleet.holds_expiry |= trailer.durable.is_some_and(|disk| disk.holds_expiry);
         if let Some(window) = trailer.removals {

@@ -76,7 +76,9 @@ impl Node {
 
         let name = key.to_owned();
         let request = move |gossip: &GossipShared, claim: &Claim, round: Vec<NodeName>, id: u64| {
-            let Some(bytes) = gossip.read(|store| store.save_request(own.clone(), claim, id)) else { return };
+            let Some(bytes) = gossip.read(|store| store.save_request(gossip.now(), own.clone(), claim, id)) else {
+                return;
+            };
             for to in round {
                 match gossip.disk.get().filter(|_| to == own) {
                     Some(link) => link.saves.send(SaveKey { key: Some(name.clone()), id }),

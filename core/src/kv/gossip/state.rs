@@ -89,6 +89,11 @@ impl Contents {
         Some(next)
     }
 
+    /// Returns `true` if the members repair maps entry by entry.
+    pub(crate) fn repairs_entries(&self) -> bool {
+        self.lock().fleet.current.repairs_entries
+    }
+
     /// Returns the version of a key, even a deleted one, or 0 if the key is unknown.
     pub(crate) fn current_version(&self, key: &str) -> u64 {
         self.lock().entries.get(key).map_or(0, Slot::version)

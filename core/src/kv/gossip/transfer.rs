@@ -9,7 +9,8 @@
 //! | Review | As many rounds as an export, a leave or a change of the roster needs |
 //!
 //! A page request lists the digests that the sender has in a range of keys, so the responder keeps no state and sends
-//! only the keys that differ. Outside rounds, each scope's `Replica` starts passes for three purposes:
+//! only the keys that differ. It defers the maps that both sides have, and the next requests carry their
+//! outlines (`repair/outline.rs`). Outside rounds, each scope's `Replica` starts passes for three purposes:
 //!
 //! - **Catching up.** A node requests summaries until it finds a *source*, a member that has the scope's type and has
 //!   caught up itself. It pulls that member's keys in order, and resumes with another source after a failure. If there
@@ -60,7 +61,7 @@ use crate::clock::Now;
 use crate::cold::CollectMap as _;
 use crate::kv::codec::Scope;
 use crate::wire::NodeName;
-use crate::wire::compact::{Compact, CompactMessage, MAGIC, SAVE};
+use crate::wire::compact::{Compact, CompactMessage, MAGIC, RECONCILE, SAVE};
 
 /// Maximum concurrent requests for summaries. More than one, so that a dead member does not delay the start.
 const MAX_QUESTIONS: usize = 3;
@@ -218,13 +219,17 @@ impl Transfers {
 
     /// Handles a user message if it is a request for the disk. Otherwise returns `false`, and the store must handle it.
     pub fn intercept(&mut self, now: Now, store: &mut GossipStore, message: &Bytes) -> bool {
-        if message.starts_with(&[MAGIC, SAVE])
-            && let Ok(Compact { from, body: CompactMessage::Save { id, pairs } }) = Compact::decode(message.clone())
-        {
-            self.save_for_peer(now, store, from, id, pairs);
-            return true;
+        if !matches!(message[..], [MAGIC, SAVE | RECONCILE, ..]) {
+            return false;
         }
-        false
+        match Compact::decode(message.clone()) {
+            Ok(Compact { from, body: CompactMessage::Save { id, pairs } }) => {
+                self.save_whole_key(now, store, from, id, pairs);
+                true
+            }
+            Ok(Compact { from, body: CompactMessage::Reconcile(step) }) => self.continue_save(now, store, from, step),
+            _ => false,
+        }
     }
 
     /// Handles the outcome of a request, after its pairs have been merged.

@@ -138,7 +138,15 @@ impl Mergeable for Counter {
     }
 
     fn changed_since(&self, earlier: &Self) -> Vec<String> {
-        self.parts.changes_since(&earlier.parts).map(|change| change.key.to_string()).collect()
+        self.parts.changed_names(&earlier.parts)
+    }
+
+    fn part(&self, names: &[&str]) -> Option<Self> {
+        Some(Self { parts: self.parts.part(names) })
+    }
+
+    fn changed_paths(&self, earlier: &Self) -> Option<Vec<String>> {
+        Some(self.parts.changed_names(&earlier.parts))
     }
 
     fn remove_tombstones(&mut self, _: Option<i64>) -> usize {

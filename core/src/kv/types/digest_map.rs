@@ -120,6 +120,17 @@ impl<V> DigestMap<V> {
         self.entries.changes_since_but(&earlier.entries, is_shared)
     }
 
+    /// Returns the names of the entries that [`changes_since`](Self::changes_since) visits.
+    pub(crate) fn changed_names(&self, earlier: &Self) -> Vec<String> {
+        self.changes_since(earlier).map(|change| change.key.to_string()).collect()
+    }
+
+    /// Returns a map that shares the named entries with this one.
+    pub(crate) fn part(&self, names: &[&str]) -> Self {
+        let entries = names.iter().filter_map(|name| self.entries.get_entry(*name));
+        entries.map(|(name, entry)| (name.clone(), entry.clone())).collect()
+    }
+
     /// Iterates over the entries of `other` that are missing from this map or are not the same allocation here. Each
     /// comes with this map's entry, if any. A join needs to examine only these. The cost is proportional to the size of
     /// `other` or, for two clones of one map, to the writes since cloning.

@@ -287,6 +287,14 @@ impl<V: LwwValue> Mergeable for LwwMap<V> {
         self.held_changes(earlier).map(|(name, ..)| name.to_owned()).collect()
     }
 
+    fn part(&self, names: &[&str]) -> Option<Self> {
+        Some(Self { entries: self.entries.part(names) })
+    }
+
+    fn changed_paths(&self, earlier: &Self) -> Option<Vec<String>> {
+        Some(self.entries.changed_names(&earlier.entries))
+    }
+
     fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {
         let before = before_unix_secs.map(|secs| secs.saturating_mul(1_000_000));
         self.entries.retain_tombstones(|slot| before.is_some_and(|before| slot.stamp >= before))

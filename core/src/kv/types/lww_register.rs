@@ -80,6 +80,14 @@ impl<V: LwwValue> Mergeable for LwwRegister<V> {
         self.entry.content()
     }
 
+    fn part(&self, names: &[&str]) -> Option<Self> {
+        self.entry.part(names).map(|entry| Self { entry })
+    }
+
+    fn changed_paths(&self, earlier: &Self) -> Option<Vec<String>> {
+        self.entry.changed_paths(&earlier.entry)
+    }
+
     fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {
         self.entry.remove_tombstones(before_unix_secs)
     }

@@ -91,6 +91,14 @@ impl Mergeable for LwwSet {
         self.members.changed_since(&earlier.members)
     }
 
+    fn part(&self, names: &[&str]) -> Option<Self> {
+        self.members.part(names).map(|members| Self { members })
+    }
+
+    fn changed_paths(&self, earlier: &Self) -> Option<Vec<String>> {
+        self.members.changed_paths(&earlier.members)
+    }
+
     fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {
         self.members.remove_tombstones(before_unix_secs)
     }

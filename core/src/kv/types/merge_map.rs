@@ -1,5 +1,6 @@
 //! A mergeable map of mergeable values.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -70,7 +71,30 @@ impl<V: MergeValue> MapEntry for Generation<V> {
     }
 }
 
+/// Returns the path of an entry. It starts with the length of the name, which may contain any character.
+fn entry_path(name: &str) -> String {
+    format!("{}:{name}", name.len())
+}
+
+fn nested_path(name: &str, inner: &str) -> String {
+    format!("{}/{inner}", entry_path(name))
+}
+
+/// Returns the entry's name, and the path inside its value if there is one.
+fn split_path(path: &str) -> Option<(&str, Option<&str>)> {
+    let (len, rest) = path.split_once(':')?;
+    let (name, inner) = rest.split_at_checked(len.parse().ok()?)?;
+    Some((name, inner.strip_prefix('/')))
+}
+
 impl<V: MergeValue> Generation<V> {
+    /// Returns the path of the entry, and those inside its value if that has parts.
+    fn paths(&self, name: &str) -> Vec<String> {
+        let divisible = self.value.iter().filter(|value| value.part_at(&[]).is_some());
+        let nested = divisible.flat_map(Mergeable::paths).map(|inner| nested_path(name, &inner));
+        nested.chain([entry_path(name)]).collect()
+    }
+
     /// Returns the tombstone that ends this generation.
     fn removed(&self, now: Now) -> Self {
         Self { value: None, since: micros(now).max(self.since.saturating_add(1)) }
@@ -224,7 +248,43 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
     }
 
     fn changed_since(&self, earlier: &Self) -> Vec<String> {
-        self.entries.changes_since(&earlier.entries).map(|change| change.key.to_string()).collect()
+        self.entries.changed_names(&earlier.entries)
+    }
+
+    fn part(&self, names: &[&str]) -> Option<Self> {
+        Some(Self { entries: self.entries.part(names) })
+    }
+
+    fn paths(&self) -> Vec<String> {
+        self.entries.iter().flat_map(|(name, life)| life.paths(name)).collect()
+    }
+
+    fn part_at(&self, paths: &[&str]) -> Option<Self> {
+        let mut by_name = BTreeMap::<&str, Vec<&str>>::new();
+        for (name, inner) in paths.iter().filter_map(|path| split_path(path)) {
+            by_name.entry(name).or_default().extend(inner);
+        }
+        let part = |(name, inner): (&str, Vec<&str>)| {
+            let (name, life) = self.entries.get_entry(name)?;
+            let part = match life.value.as_ref().and_then(|value| value.part_at(&inner)) {
+                Some(value) => Arc::new(Generation { value: Some(value), since: life.since }),
+                None => life.clone(),
+            };
+            Some((name.clone(), part))
+        };
+        Some(Self { entries: by_name.into_iter().filter_map(part).collect() })
+    }
+
+    fn changed_paths(&self, earlier: &Self) -> Option<Vec<String>> {
+        let mut paths = Vec::new();
+        for Change { key, before, after } in self.entries.changes_since(&earlier.entries) {
+            let versions = before.zip(after).filter(|(old, new)| old.since == new.since);
+            match versions.and_then(|(old, new)| new.value.as_ref()?.changed_paths(old.value.as_ref()?)) {
+                Some(inner) => paths.extend(inner.iter().map(|inner| nested_path(key, inner))),
+                None => paths.extend(before.into_iter().chain(after).flat_map(|life| life.paths(key))),
+            }
+        }
+        Some(paths)
     }
 
     fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {

@@ -40,6 +40,22 @@ impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
         numbered(self.0.changed_since(&earlier.0), self.1.changed_since(&earlier.1))
     }
 
+    fn part(&self, names: &[&str]) -> Option<Self> {
+        self.0.part(&within("0/", names)).zip(self.1.part(&within("1/", names)))
+    }
+
+    fn paths(&self) -> Vec<String> {
+        numbered(self.0.paths(), self.1.paths())
+    }
+
+    fn part_at(&self, paths: &[&str]) -> Option<Self> {
+        self.0.part_at(&within("0/", paths)).zip(self.1.part_at(&within("1/", paths)))
+    }
+
+    fn changed_paths(&self, earlier: &Self) -> Option<Vec<String>> {
+        Some(numbered(self.0.changed_paths(&earlier.0)?, self.1.changed_paths(&earlier.1)?))
+    }
+
     fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {
         self.0.remove_tombstones(before_unix_secs) + self.1.remove_tombstones(before_unix_secs)
     }
@@ -74,6 +90,11 @@ impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
 fn numbered(first: Vec<String>, second: Vec<String>) -> Vec<String> {
     let first = first.into_iter().map(|name| format!("0/{name}"));
     first.chain(second.into_iter().map(|name| format!("1/{name}"))).collect()
+}
+
+/// Returns those of the [`numbered`] names that start with `prefix`, without it.
+fn within<'a>(prefix: &str, names: &[&'a str]) -> Vec<&'a str> {
+    names.iter().filter_map(|name| name.strip_prefix(prefix)).collect()
 }
 
 fn both<A: Default, B: Default>(one: Option<A>, other: Option<B>) -> Option<(A, B)> {

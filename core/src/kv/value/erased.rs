@@ -51,6 +51,9 @@ pub(super) trait Erased: Send + Sync {
     fn recreated_after(&self, other: &dyn Erased, forgotten: ForgottenRemovals) -> Option<Value>;
     fn stamped_after(&self, other: &dyn Erased) -> Option<Value>;
     fn removes_from(&self, stored: &dyn Erased) -> bool;
+    fn paths(&self) -> Option<Vec<String>>;
+    fn part_at(&self, paths: &[&str]) -> Option<Value>;
+    fn changed_paths(&self, earlier: &dyn Erased) -> Option<Vec<String>>;
 }
 
 /// Wraps an application value, and catches panics in every call to its code.
@@ -225,5 +228,18 @@ impl<T: Mergeable> Erased for Guarded<T> {
 
     fn removes_from(&self, stored: &dyn Erased) -> bool {
         self.value.as_ref().zip(typed::<T>(stored).ok()).is_some_and(|(change, stored)| change.removes_from(stored))
+    }
+
+    fn paths(&self) -> Option<Vec<String>> {
+        self.run("content", Mergeable::paths).ok()
+    }
+
+    fn part_at(&self, paths: &[&str]) -> Option<Value> {
+        self.run("part", |value| value.part_at(paths).map(|part| self.wrap(part, None))).ok()?
+    }
+
+    fn changed_paths(&self, earlier: &dyn Erased) -> Option<Vec<String>> {
+        let earlier = typed::<T>(earlier).ok()?;
+        self.run("content", |value| value.changed_paths(earlier)).ok()?
     }
 }

@@ -9,6 +9,8 @@ use super::task::Row;
 use crate::clock::Now;
 use crate::kv::codec::{Route, Scope};
 use crate::kv::gossip::merge::outcome::{Limit, Outcome, Rejection, Source};
+use crate::kv::gossip::repair::outline::FIRST_OUTLINE;
+use crate::kv::gossip::repair::outline::message::{Save, Step, Wanted};
 use crate::kv::gossip::state::journal::Journal;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::{Claim, Contents, GossipStore};
@@ -85,9 +87,42 @@ impl GossipStore {
         self.contents.lock().entries.get(key).is_some_and(|slot| slot.route().holds_values())
     }
 
-    /// Builds a message that asks a peer to save the current state of the claimed key on its disk.
+    /// Builds a message that asks a peer to save the current state of the claimed key on its disk. After a small
+    /// change to a map, the message has only its outline.
     #[must_use]
-    pub fn save_request(&self, from: NodeName, claim: &Claim, id: u64) -> Option<Bytes> {
+    pub fn save_request(&self, now: Now, from: NodeName, claim: &Claim, id: u64) -> Option<Bytes> {
+        let is_map = self.contents.repairs_entries() && self.outliner().map_size(&claim.key).is_some();
+        if is_map
+            && self.sender().claims_small_part(claim)
+            && let Some(outline) = self.outliner().outline(now.mono, &claim.key, FIRST_OUTLINE)
+        {
+            let save = Save { id, asked_micros: claim.asked_micros, ..Save::default() };
+            return Some(Step { outline: Some(outline), wanted: None, save: Some(save) }.message(from));
+        }
+        self.whole_save_request(from, claim, id)
+    }
+
+    /// Continues a [request to save](Self::save_request) after a peer has compared its outline.
+    pub(crate) fn next_save_request(&self, now: Now, from: NodeName, wanted: &Wanted, save: Save) -> Option<Bytes> {
+        let claim = Claim::of_state(wanted.key.clone(), save.asked_micros);
+        let id = save.id;
+        let step = match wanted.symbols {
+            Some(symbols) => {
+                let outline = self.outliner().outline(now.mono, &wanted.key, symbols);
+                outline.map(|outline| Step { outline: Some(outline), wanted: None, save: Some(save) })
+            }
+            None => {
+                let part = self.outliner().part(now.mono, wanted);
+                part.map(|part| Step { save: Some(Save { pairs: claim.pairs(part), ..save }), ..Step::default() })
+            }
+        };
+        match step {
+            Some(step) => Some(step.message(from)),
+            None => self.whole_save_request(from, &claim, id),
+        }
+    }
+
+    fn whole_save_request(&self, from: NodeName, claim: &Claim, id: u64) -> Option<Bytes> {
         let pairs = claim.pairs(self.sender().claimed_state(claim)?);
         Some(Compact { from, body: CompactMessage::Save { id, pairs } }.encode())
     }

@@ -64,8 +64,8 @@ impl GossipStore {
     /// Merges the key in a pair, and then its keyless tombstones.
     fn merge_row(&mut self, now: Now, pair: &ExtendedPair, origin: Origin) -> Result<Outcome, Rejection> {
         let Some(codec) = self.codecs.key_codec_with_id(&pair.key, &pair.codec) else {
-            if !pair.deleted && self.codecs.has_codec_id(&pair.codec) {
-                self.contents.lock().unknown.record(now.mono, &pair.key, &pair.codec);
+            if !pair.deleted {
+                self.record_unknown(now, &pair.key, &pair.codec);
             }
             return Err(Rejection::Key);
         };
@@ -73,6 +73,13 @@ impl GossipStore {
         let of_key =
             if is_only_keyless { Outcome::Unchanged } else { self.merge_key(now, pair, codec.clone(), origin)? };
         Ok(of_key.max(self.merge_keyless_of(now, pair, &codec, origin)?))
+    }
+
+    /// Records a peer's live key that has no codec here, or another one.
+    pub(crate) fn record_unknown(&self, now: Now, key: &str, codec: &str) {
+        if self.codecs.has_codec_id(codec) {
+            self.contents.lock().unknown.record(now.mono, key, codec);
+        }
     }
 
     /// Merges a pair's liveness, content and old tombstones.

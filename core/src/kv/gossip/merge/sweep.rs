@@ -148,6 +148,9 @@ impl GossipStore {
         let name = self.contents.lock().entries.name(key);
         let slot = Slot::smallest(name.clone(), stored);
         let replaced = self.contents.lock().put(&slot);
+        if slot.open().is_none() {
+            self.digests.entry_sums.remove(key);
+        }
 
         // The digest of a deleted key depends on the horizon that all deleted keys share.
         if replaced.is_some_and(|replaced| replaced.horizon() != horizon || replaced.liveness().deleted) {

@@ -3,7 +3,8 @@
 //! A node periodically sends a checksum of its state to a random peer. On a mismatch the peer replies with a sketch of
 //! its state, from which the first node computes the differences. It requests the entries that it lacks and sends those
 //! that the peer lacks. An idle cluster sends only an occasional small packet; after a change, nodes compare every
-//! second. If repair fails, the node [falls back](super::fallback) to streams.
+//! second. A map that differs is [reconciled](super::reconcile) entry by entry. If repair fails, the node
+//! [falls back](super::fallback) to streams.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ const MAX_REQUESTED_ENTRIES: usize = 512;
 const MAX_REMEMBERED_REQUESTS: usize = 4096;
 
 /// Maximum bytes of entries in one message. A peer that needs more sends another request.
-const MAX_REPAIR_BYTES: usize = 1 << 20;
+pub(super) const MAX_REPAIR_BYTES: usize = 1 << 20;
 
 /// Maximum number of overdue heartbeats listed in one comparison.
 const MAX_STALE_HEARTBEATS: usize = 8;
@@ -156,6 +157,7 @@ impl GossipStore {
                 let symbols = usize::try_from(symbols).unwrap_or(MAX_SYMBOLS).clamp(FIRST_SYMBOLS, MAX_SYMBOLS);
                 self.repair().send_sketch(&from, symbols);
             }
+            CompactMessage::Reconcile(step) => self.handle_step(now, &from, step),
             CompactMessage::Store { id, pairs } => {
                 if read_state(pairs, self.config.max_keys_with_reserve())
                     .extended()
@@ -247,18 +249,7 @@ impl Repair<'_> {
         }
         let sketch = self.digests.sketch(theirs.len());
         match sketch.differences(theirs) {
-            // Messages carry little, and their receiver broadcasts them again, so many values go faster in pages.
-            Some((local, remote)) if self.is_bulky(from, local.len() + remote.len()) => {
-                self.repair_over_streams(Some(from));
-            }
-            Some((local, remote)) => {
-                self.send_entries(now, from, &local, false);
-                // The response to a large record needs no request. If the peer's digests stand for other keys, its own
-                // comparison sends those.
-                if remote.len() > self.count_large_records(&local) {
-                    self.request_entries(now, from, remote);
-                }
-            }
+            Some((local, remote)) => self.exchange(now, from, &local, remote),
             // The sketch was too small, so request a larger one. Stop growing at twice as many symbols as there are
             // entries, which is enough to resolve every difference.
             None if theirs.len() * 4 <= MAX_SYMBOLS && theirs.len() < 2 * self.digests.len().max(FIRST_SYMBOLS) => {
@@ -268,11 +259,31 @@ impl Repair<'_> {
         }
     }
 
-    /// Returns `true` if this many differences probably exceed one message, and the peer can transfer pages instead.
-    fn is_bulky(&self, peer: &NodeName, differences: usize) -> bool {
-        let average_size = self.contents.lock().bytes / self.digests.len().max(1);
-        differences.saturating_mul(average_size) > MAX_REPAIR_BYTES
-            && Peer::find(self.peers, peer).is_some_and(|peer| peer.pages)
+    /// Sends the keys and entries with the digests that only this node has, and requests those that only the peer has.
+    fn exchange(&mut self, now: Now, with: &NodeName, local: &[u64], remote: Vec<u64>) {
+        let mut map_sizes = Vec::new();
+        let mut others = Vec::new();
+        for digest in local {
+            match self.digests.source(*digest).and_then(|source| self.outlined_size(source.key())) {
+                Some(size) => map_sizes.push(size),
+                None => others.push(*digest),
+            }
+        }
+
+        // Messages carry little, and their receiver broadcasts them again, so many values go faster in pages.
+        let differences = others.len() + remote.len().saturating_sub(map_sizes.len());
+        let other_bytes = self.contents.lock().bytes.saturating_sub(map_sizes.iter().sum());
+        let is_bulky = differences.saturating_mul(other_bytes / self.digests.len().max(1)) > MAX_REPAIR_BYTES;
+        if is_bulky && Peer::find(self.peers, with).is_some_and(|peer| peer.pages) {
+            return self.repair_over_streams(Some(with));
+        }
+
+        self.send_entries(now, with, local, false);
+        // The response to an outline or a large record needs no request. If the peer's digests stand for other keys,
+        // its own comparison sends those.
+        if remote.len() > map_sizes.len() + self.count_large_records(&others) {
+            self.request_entries(now, with, remote);
+        }
     }
 
     fn request_entries(&mut self, now: Now, from: &NodeName, digests: Vec<u64>) {
@@ -286,15 +297,17 @@ impl Repair<'_> {
         }
     }
 
-    /// Sends the current version of the entries with these digests.
+    /// Sends the current version of the entries with these digests, or an outline in place of a map.
     fn send_entries(&mut self, now: Now, to: &NodeName, digests: &[u64], is_answer: bool) {
         let mut keys = BTreeMap::<Arc<str>, Vec<Arc<str>>>::new();
         for digest in digests {
             let Some(source) = self.digests.source(*digest).or_else(|| self.digests.former(*digest)) else { continue };
             keys.entry(source.key().clone()).or_default().extend(source.entry().cloned());
         }
-        let parts = keys.into_iter().filter_map(|(key, names)| self.part(&key, &names));
+        let (maps, others): (Vec<_>, Vec<_>) = keys.into_iter().partition(|(key, _)| self.outlined_size(key).is_some());
+        let parts = others.into_iter().filter_map(|(key, names)| self.part(&key, &names));
         self.sender.send_pairs(now, to, parts.collect(), is_answer);
+        self.send_outlines(now, to, maps.iter().map(|(key, _)| &**key));
     }
 
     /// Encodes the named entries of a value, or the whole value if it has no per-entry digests.
@@ -317,7 +330,7 @@ impl Repair<'_> {
 }
 
 impl Sender<'_> {
-    fn send_pairs(&self, now: Now, to: &NodeName, parts: Vec<ExtendedPair>, is_answer: bool) {
+    pub(super) fn send_pairs(&self, now: Now, to: &NodeName, parts: Vec<ExtendedPair>, is_answer: bool) {
         let mut pairs = BytesMut::new();
         for part in parts {
             if pairs.is_empty() || pairs.len() + part.size() <= MAX_REPAIR_BYTES {

@@ -1,14 +1,15 @@
 //! Digests of everything this node stores, for comparison with peers. See
 //! [`wire::compact`](crate::wire::compact).
 //!
-//! Each ring entry has its own digest, updated on every change. Any other value has a single digest, which
-//! requires encoding the value and is therefore computed only when a comparison needs it. The
-//! [`KeyTable`] holds that digest, and this module finds the key for a digest.
+//! Each ring entry has its own digest, updated on every change. Any other value has a
+//! [single digest](super::key_digest), which is computed only when a comparison needs it. The [`KeyTable`] holds that
+//! digest, and this module finds the key for a digest.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::entry_digests::EntrySum;
 use super::sketch::{FIRST_SYMBOLS, Sketch};
 use crate::kv::codec::{Codec as _, KeyCodec};
 use crate::kv::gossip::spread::duplicates::DuplicateFilter;
@@ -57,6 +58,8 @@ pub(crate) struct Digests {
     /// The sum of all digests. Equal on nodes with equal state.
     pub(crate) sum: u64,
     pub(crate) duplicates: DuplicateFilter,
+    /// The sums of the large maps, as of their last digests.
+    pub(crate) entry_sums: BTreeMap<Arc<str>, EntrySum>,
     sketch: Sketch,
     sources: BTreeMap<u64, Source>,
     former: BTreeMap<u64, Source>,
@@ -72,6 +75,7 @@ impl Default for Digests {
         Self {
             sum: 0,
             duplicates: DuplicateFilter::default(),
+            entry_sums: BTreeMap::new(),
             sketch: Sketch::new(FIRST_SYMBOLS),
             sources: BTreeMap::new(),
             former: BTreeMap::new(),

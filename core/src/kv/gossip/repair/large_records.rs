@@ -1,8 +1,8 @@
-//! Repairs one of Annulus's own large records with a single copy of it.
+//! Repairs one of Annulus's own large records with a single copy of it, if it cannot be [outlined](super::outline).
 //!
-//! Both sides normally send and request a key that differs, which takes up to four copies. The board of a shard table
-//! grows with the fleet, and differs in most comparisons while shards move. So the peer responds to the first copy with
-//! only what that copy lacks. An application's value is always sent whole, because its old removals travel with it.
+//! Both sides normally send and request a key that differs, which takes up to four copies. Some records grow with the
+//! fleet, and differ in most comparisons while they are being written. So the peer responds to the first copy with only
+//! the part that this copy lacks. An application's value is sent whole, because its old removals travel with it.
 
 use super::Repair;
 use crate::clock::Now;

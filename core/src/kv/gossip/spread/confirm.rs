@@ -34,7 +34,7 @@ pub struct Claim {
     version: u64,
     /// `None` stands for the key's whole state.
     change: Option<Value>,
-    asked_micros: i64,
+    pub(crate) asked_micros: i64,
     /// Whether the key had keyless tombstones that all members store when the confirmation began.
     has_keyless: bool,
 }
@@ -52,6 +52,11 @@ pub(super) enum Response {
 }
 
 impl Claim {
+    /// Returns a claim on the whole state of a key, whose confirmation began at `asked_micros`.
+    pub(crate) const fn of_state(key: String, asked_micros: i64) -> Self {
+        Self { key, version: 0, change: None, asked_micros, has_keyless: false }
+    }
+
     /// Returns the pairs of a request for `pair`.
     pub(crate) fn pairs(&self, mut pair: ExtendedPair) -> Bytes {
         pair.added.asked_micros = self.asked_micros;
@@ -189,7 +194,7 @@ impl GossipStore {
         let response =
             if states_absence { self.response_to_absence(now, &sent) } else { self.merge_claimed(now, &sent) };
         if matches!(response, Response::SendState)
-            && let Some((from, pair)) = local.zip(self.sender().shared_pair(&sent.key))
+            && let Some((from, pair)) = local.zip(self.sender().state_for(&sent))
         {
             let body = CompactMessage::Entries { is_response: true, pairs: framed(&pair) };
             let bytes = Compact { from, body }.encode();
@@ -221,6 +226,27 @@ impl Sender<'_> {
         }
         let absence = || Some(ExtendedPair::absent(key, self.codecs.of_key(key)?.id()));
         self.with_claimed_keyless(claim, None).or_else(absence)
+    }
+
+    /// Returns the state that the writer of `sent` has missed. If both know the same creation of the key, only the
+    /// written entries can have been removed.
+    fn state_for(&self, sent: &ExtendedPair) -> Option<ExtendedPair> {
+        let written_entries = |stored: Stored| {
+            let paths = decode(&*stored.codec, &sent.value, None).ok()?.paths()?;
+            self.partial_pair(&sent.key, &stored, &paths)
+        };
+        let is_same_creation =
+            |stored: &Stored| !sent.deleted && Liveness::of(sent, &stored.codec) == Ok(stored.liveness);
+        let stored = self.contents.lookup(&sent.key).filter(is_same_creation);
+        stored.and_then(written_entries).or_else(|| self.shared_pair(&sent.key))
+    }
+
+    /// Returns `true` if the claimed change is a small part of its key, and the key has no keyless tombstones to send.
+    pub(crate) fn claims_small_part(&self, claim: &Claim) -> bool {
+        let Some(stored) = self.contents.lookup(&claim.key) else { return false };
+        let change = claim.change.as_ref().and_then(|change| stored.codec.encode(change).ok());
+        let is_small = change.is_none_or(|change| change.len() < stored.size_bound / 4);
+        is_small && !claim.has_keyless && self.shared_keyless(&claim.key).is_none()
     }
 
     fn with_claimed_keyless(&self, claim: &Claim, pair: Option<ExtendedPair>) -> Option<ExtendedPair> {

@@ -11,6 +11,7 @@ use crate::kv::codec::Route;
 use crate::kv::gossip::merge::keyless::with_keyless;
 use crate::kv::gossip::merge::outcome::{Outcome, Rejection, Source};
 use crate::kv::gossip::state::slot::Slot;
+use crate::kv::gossip::state::stored::Stored;
 use crate::kv::gossip::{Contents, GossipStore};
 use crate::kv::pair::{ExtendedPair, STATE_FRAME, StatePairs, append_state, read_state};
 
@@ -140,5 +141,10 @@ impl Sender<'_> {
     /// Returns the pair that peers get for a key, and caches its encoding.
     pub(crate) fn shared_pair(&self, key: &str) -> Option<ExtendedPair> {
         with_keyless(key, self.contents.encoded_slot(key).and_then(|slot| slot.pair().ok()), self.shared_keyless(key))
+    }
+
+    /// Like [`Sender::shared_pair`], with only the entries at `paths`. Returns `None` if the type has no parts.
+    pub(crate) fn partial_pair(&self, key: &str, stored: &Stored, paths: &[String]) -> Option<ExtendedPair> {
+        with_keyless(key, Some(stored.pair_at(key, paths)?), self.shared_keyless(key))
     }
 }

@@ -25,6 +25,8 @@ pub struct Fleet {
     /// Whether this node or a live Annulus member does not announce keyless tombstones, as with
     /// `compact_gossip: false` and `own_types_to_all`.
     pub lacks_keyless: bool,
+    /// Whether this node and every live Annulus member except the observers repair maps entry by entry.
+    pub repairs_entries: bool,
     /// Whether a member that loads its disk asks all to keep the removals that have left the window.
     pub holds_expiry: bool,
     /// Whether a live member runs another program.

@@ -100,6 +100,16 @@ impl Stored {
         Ok(self.pair_of(key, self.encode_part(value)?))
     }
 
+    /// Returns a pair that carries the entries and the old tombstones at `paths`, if the type has parts.
+    pub(crate) fn pair_at(&self, key: &str, paths: &[String]) -> Option<ExtendedPair> {
+        let paths: Vec<&str> = paths.iter().map(String::as_str).collect();
+        let mut part = Self { value: self.value.part_at(&paths)?, ..self.clone() };
+        if let Some(whole) = &mut part.retained.whole {
+            whole.value = whole.value.part_at(&paths)?;
+        }
+        Some(part.encode().ok()?.into_pair(key, &self.codec.route, self.liveness, self.retained.horizon, false))
+    }
+
     fn encode_part(&self, value: &Value) -> Result<Bytes, CodecError> {
         // An unreadable value has the same type. In a live key, it must fail to encode.
         if self.liveness.deleted && value.is::<NoContent>() {

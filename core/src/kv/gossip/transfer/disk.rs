@@ -4,15 +4,18 @@
 //! [`Transfers::disk_completed`].
 
 use bytes::Bytes;
+use prost::Message as _;
 
 use super::Transfers;
 use crate::clock::Now;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::durability::confirm::Waiter;
 use crate::kv::gossip::durability::{Disk, DiskStatus, Outcome, Running, Task, Work, hold_ends};
-use crate::kv::gossip::{Contents, GossipStore};
+use crate::kv::gossip::repair::outline::message::{Outline, Save, Step};
+use crate::kv::gossip::{Contents, GossipStore, Output};
 use crate::kv::pair::read_state;
 use crate::wire::NodeName;
+use crate::wire::compact::Outbound;
 
 /// Maximum number of requests that wait for the next write.
 const MAX_WAITERS: usize = 16_384;
@@ -83,18 +86,70 @@ impl Transfers {
         self.add_waiter(now, store, Waiter::new(store, key, None, id));
     }
 
-    /// Handles a peer's [`CompactMessage::Save`].
-    pub(crate) fn save_for_peer(&mut self, now: Now, store: &mut GossipStore, peer: NodeName, id: u64, pairs: Bytes) {
-        let Some(pair) = read_state(pairs, 1).extended().next() else { return };
-        let key = pair.as_ref().ok().map(|pair| pair.key.clone());
+    /// Handles a peer's [`Save`](crate::wire::compact::CompactMessage::Save) message.
+    pub(super) fn save_whole_key(&mut self, now: Now, store: &mut GossipStore, peer: NodeName, id: u64, pairs: Bytes) {
         // Cache the local encoding, which the disk needs anyway. If the broadcast has already brought the change, the
         // merge then finds equal bytes and need not decode the peer's copy.
-        if let Some(key) = &key {
-            store.contents.encoded_slot(key);
+        if let Some(Ok(pair)) = read_state(pairs.clone(), 1).next() {
+            store.contents.encoded_slot(&pair.key);
         }
+        self.save_pair(now, store, peer, id, pairs);
+    }
+
+    /// Handles a step in the confirmation of a map, as the writer or as its peer. Returns `false` for any other step.
+    pub(super) fn continue_save(&mut self, now: Now, store: &mut GossipStore, peer: NodeName, step: Bytes) -> bool {
+        let Ok(Step { outline, wanted, save: Some(save) }) = Step::decode(step) else { return false };
+        let response = match (outline, wanted) {
+            (Some(outline), _) => self.compare_for_save(now, store, &peer, outline, save),
+            (None, Some(wanted)) => store.next_save_request(now, self.name.clone(), &wanted, save),
+            (None, None) => {
+                // After a restart, this node may lack the entries that the writer has left out.
+                if save.process == self.started {
+                    self.save_pair(now, store, peer, save.id, save.pairs);
+                }
+                return true;
+            }
+        };
+        let output = response.map(|bytes| Output::Send(Outbound::ToMember { to: peer, bytes }));
+        store.contents.lock().outputs.extend(output);
+        true
+    }
+
+    /// Returns the request for the writer's entries that this node lacks. If there are none, waits for the disk.
+    fn compare_for_save(
+        &mut self,
+        now: Now,
+        store: &mut GossipStore,
+        writer: &NodeName,
+        outline: Outline,
+        save: Save,
+    ) -> Option<Bytes> {
+        if !store.accepts_outline(now, &outline) {
+            return None;
+        }
+        let wanted = store.outliner().compare(now.mono, &outline).wanted;
+        if wanted.is_nothing() {
+            self.add_peer_waiter(now, store, outline.key, writer.clone(), save.id);
+            return None;
+        }
+        let save = Save { process: self.started, ..save };
+        Some(Step { outline: None, wanted: Some(wanted), save: Some(save) }.message(self.name.clone()))
+    }
+
+    fn save_pair(&mut self, now: Now, store: &mut GossipStore, peer: NodeName, id: u64, pairs: Bytes) {
+        let Some(pair) = read_state(pairs, 1).extended().next() else { return };
+        let key = pair.as_ref().ok().map(|pair| pair.key.clone());
+        if store.merge_acked_pair(now, pair, &peer, Some(self.name.clone()))
+            && let Some(key) = key
+        {
+            self.add_peer_waiter(now, store, key, peer, id);
+        }
+    }
+
+    fn add_peer_waiter(&mut self, now: Now, store: &GossipStore, key: String, peer: NodeName, id: u64) {
         // A disk that is being passed on must not become the only one with a change.
-        if store.merge_acked_pair(now, pair, &peer, Some(self.name.clone())) && !self.review.is_passing_on {
-            self.add_waiter(now, store, Waiter::new(store, key, Some(peer), id));
+        if !self.review.is_passing_on {
+            self.add_waiter(now, store, Waiter::new(store, Some(key), Some(peer), id));
         }
     }
 

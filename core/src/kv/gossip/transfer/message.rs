@@ -10,6 +10,7 @@ use crate::kv::codec::Scope;
 use crate::kv::gossip::durability::lineage::Lineage;
 use crate::kv::gossip::durability::report::{Report, Standing, Summary};
 use crate::kv::gossip::durability::roster::Version;
+use crate::kv::gossip::repair::outline::message::{Outline, Wanted};
 use crate::kv::gossip::state::doubts::DoubtRecord;
 use crate::wire::compact::MAGIC;
 
@@ -24,6 +25,9 @@ pub(super) const MAX_SCOPES: usize = 16;
 
 /// Maximum number of keys that one page compares or carries.
 pub(super) const MAX_PAGE_KEYS: usize = 4096;
+
+/// Maximum number of outlines in one request.
+pub(super) const MAX_OUTLINES: usize = 128;
 
 /// Why a transfer message could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -111,6 +115,8 @@ pub struct Request {
     /// Whether the receiver must write its disk before it responds.
     #[prost(bool, tag = "8")]
     pub must_save: bool,
+    #[prost(message, optional, tag = "9")]
+    pub(super) outlines: Option<OutlineRequest>,
     #[prost(message, optional, tag = "15")]
     pub(super) coverage: Option<Coverage>,
 }
@@ -167,6 +173,24 @@ pub(super) struct PageRequest {
     /// The maximum size of the pairs in the response. A larger pair travels alone.
     #[prost(uint64, tag = "5")]
     pub(super) max_bytes: u64,
+    /// The hashes of the names of the sender's maps in the range. The responder defers those that differ.
+    #[prost(fixed64, repeated, tag = "6")]
+    pub(super) maps: Vec<u64>,
+}
+
+/// Requests the entries that the sender lacks in the maps that a page has deferred.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct OutlineRequest {
+    #[prost(message, required, tag = "1")]
+    pub(super) scope: Scope,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) outlines: Vec<Outline>,
+    /// See [`PageRequest::max_bytes`].
+    #[prost(uint64, tag = "3")]
+    pub(super) max_bytes: u64,
+    /// Whether the pass has further pages or outlines.
+    #[prost(bool, tag = "4")]
+    pub(super) has_more: bool,
 }
 
 /// The header of a response.
@@ -196,7 +220,7 @@ pub struct Response {
     pub uncovered: Option<String>,
 }
 
-/// Describes the pairs that answer a [`PageRequest`].
+/// Describes the pairs that answer a [`PageRequest`] or an [`OutlineRequest`].
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Page {
     /// Repeated on every page, because the responder may have restarted since its summary.
@@ -214,4 +238,10 @@ pub(super) struct Page {
     /// See [`Summary::process`].
     #[prost(fixed64, optional, tag = "5")]
     pub(super) process: Option<u64>,
+    /// Those of [`PageRequest::maps`] that differ, and were left out.
+    #[prost(fixed64, repeated, tag = "6")]
+    pub(super) deferred: Vec<u64>,
+    /// The responses to the first outlines of the request, in order. The pairs for the others did not fit.
+    #[prost(message, repeated, tag = "7")]
+    pub(super) compared: Vec<Wanted>,
 }

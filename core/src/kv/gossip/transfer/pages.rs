@@ -2,19 +2,46 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 
-use super::message::{Envelope, MAX_PAGE_KEYS, Page, PageRequest};
+use super::message::{Envelope, MAX_OUTLINES, MAX_PAGE_KEYS, OutlineRequest, Page, PageRequest};
 use crate::cold::ColdSort as _;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::report::Summary;
+use crate::kv::gossip::repair::outline::Differences;
 use crate::kv::gossip::spread::Sender;
 use crate::kv::gossip::state::State;
 use crate::kv::gossip::state::key_table::Total;
 use crate::kv::gossip::state::slot::Slot;
-use crate::kv::pair::{STATE_FRAME, append_state};
+use crate::kv::pair::{ExtendedPair, STATE_FRAME, append_state};
+use crate::kv::types::digest_map::digest_of;
+
+/// Returns the hash by which pages name a map.
+pub(super) fn name_hash(key: &str) -> u64 {
+    digest_of([key.as_bytes()]) as u64
+}
+
+/// Removes items from the front of `items` and returns their pairs: as many as fit in `max_bytes`, but at least one.
+pub(super) fn take_pairs<T>(
+    items: &mut VecDeque<T>,
+    max_bytes: usize,
+    pair_of: impl Fn(&T) -> Option<ExtendedPair>,
+) -> Bytes {
+    let mut pairs = BytesMut::new();
+    while let Some(item) = items.front() {
+        if let Some(pair) = pair_of(item) {
+            if !pairs.is_empty() && pairs.len() + STATE_FRAME + pair.size() > max_bytes {
+                break;
+            }
+            append_state(&mut pairs, &pair.to_bytes());
+        }
+        items.pop_front();
+    }
+    pairs.freeze()
+}
 
 impl GossipStore {
     /// Summarizes the local copy of a scope. The caller fills in the node's standing.
@@ -36,6 +63,7 @@ impl GossipStore {
     }
 
     /// Builds the request for the page that follows the key `after`. `keys` are the local [next keys](Self::next_keys).
+    /// The caller adds its maps.
     pub(super) fn page_request(&self, scope: &Scope, after: &str, keys: &[Arc<str>], max_bytes: usize) -> PageRequest {
         PageRequest {
             scope: scope.clone(),
@@ -43,6 +71,7 @@ impl GossipStore {
             until: keys.get(MAX_PAGE_KEYS - 1).map(ToString::to_string),
             digests: keys.iter().filter_map(|key| self.current_digest(key)).collect(),
             max_bytes: max_bytes as u64,
+            maps: Vec::new(),
         }
     }
 
@@ -54,15 +83,43 @@ impl GossipStore {
         let mut keys = self.sender().next_keys(&request.scope, &request.after);
         keys.retain(|key| request.until.as_deref().is_none_or(|until| **key <= *until));
         let differs = |key: &&Arc<str>| self.current_digest(key).is_none_or(|digest| !known.contains(&digest));
-        let mut unsent: VecDeque<Arc<str>> = keys.iter().filter(differs).cloned().collect();
+        let maps: BTreeSet<u64> = request.maps.iter().copied().take(MAX_PAGE_KEYS).collect();
+        let is_shared_map = |key: &Arc<str>| {
+            !maps.is_empty() && maps.contains(&name_hash(key)) && self.outliner().map_size(key).is_some()
+        };
+        let (mut deferred, mut unsent): (VecDeque<Arc<str>>, VecDeque<Arc<str>>) =
+            keys.iter().filter(differs).cloned().partition(is_shared_map);
 
-        let max_bytes = usize::try_from(request.max_bytes).unwrap_or(usize::MAX).min(self.config.page_bytes);
-        let pairs = self.sender().take_pairs(&mut unsent, max_bytes);
+        let pairs = take_pairs(&mut unsent, self.page_limit(request.max_bytes), |key| self.sender().shared_pair(key));
 
         let is_partial = !unsent.is_empty() || keys.len() == MAX_PAGE_KEYS;
-        keys.retain(|key| unsent.front().is_none_or(|first| key < first));
+        let is_covered = |key: &Arc<str>| unsent.front().is_none_or(|first| key < first);
+        keys.retain(is_covered);
+        deferred.retain(is_covered);
+        let deferred = deferred.iter().map(|key| name_hash(key)).collect();
         let last = if is_partial { keys.last().map(ToString::to_string) } else { request.until.clone() };
-        Envelope { header: Page { last, keys: keys.len() as u64, wanted, ..Page::default() }, pairs }
+        Envelope { header: Page { last, keys: keys.len() as u64, wanted, deferred, ..Page::default() }, pairs }
+    }
+
+    /// Compares a peer's outlines until their pairs fill a page. The caller fills in the node's standing.
+    pub(super) fn page_of_entries(&self, now: Instant, request: &OutlineRequest) -> Envelope<Page> {
+        let mut pairs = BytesMut::new();
+        let mut compared = Vec::new();
+        for outline in request.outlines.iter().take(MAX_OUTLINES) {
+            let Differences { for_peer, wanted } = self.outliner().compare(now, outline);
+            if let Some(pair) = for_peer.and_then(|for_peer| self.outliner().pair(now, &for_peer)) {
+                if !pairs.is_empty() && pairs.len() + STATE_FRAME + pair.size() > self.page_limit(request.max_bytes) {
+                    break;
+                }
+                append_state(&mut pairs, &pair.to_bytes());
+            }
+            compared.push(wanted);
+        }
+        Envelope { header: Page { compared, ..Page::default() }, pairs: pairs.freeze() }
+    }
+
+    fn page_limit(&self, requested: u64) -> usize {
+        usize::try_from(requested).unwrap_or(usize::MAX).min(self.config.page_bytes)
     }
 }
 
@@ -73,21 +130,6 @@ impl Sender<'_> {
         let state = self.contents.lock();
         let known = state.entries.in_scope(scope, "").filter(|(_, slot)| existed(slot)).map(|(key, _)| key);
         known.chain(self.only_keyless(&state, scope, "")).count() as u64
-    }
-
-    /// Removes keys from the front of `keys` and returns their pairs: as many as fit in `max_bytes`, but at least one.
-    pub(super) fn take_pairs(&self, keys: &mut VecDeque<Arc<str>>, max_bytes: usize) -> Bytes {
-        let mut pairs = BytesMut::new();
-        while let Some(key) = keys.front() {
-            if let Some(pair) = self.shared_pair(key) {
-                if !pairs.is_empty() && pairs.len() + STATE_FRAME + pair.size() > max_bytes {
-                    break;
-                }
-                append_state(&mut pairs, &pair.to_bytes());
-            }
-            keys.pop_front();
-        }
-        pairs.freeze()
     }
 
     /// Returns as many of the keys that follow `after` as one page compares.

@@ -292,7 +292,7 @@ impl Replica {
     /// Ends the pass early, and keeps its position for the next source.
     pub(super) fn interrupt_pass(&mut self) {
         if let Some(pass) = self.pass.take().filter(Pass::is_resumable) {
-            self.resume = pass.position;
+            self.resume = pass.into_finished_position();
         }
     }
 

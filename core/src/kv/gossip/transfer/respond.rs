@@ -37,15 +37,23 @@ impl Transfers {
         response.header.doubts = request.share_doubts(store);
         response.header.uncovered =
             request.coverage.as_ref().and_then(|coverage| coverage.first_uncovered(&store.codecs, &store.contents));
-        if let Some(request) = &request.page {
-            let page = store.page(request);
-            let has_more = page.header.last.is_some();
-            response.header.page = Some(Page { standing: standing(&request.scope).into(), process, ..page.header });
-            response.pairs = page.pairs;
-
-            if let Some(replica) = request.scope.local(&store.codecs).and_then(|scope| self.replicas.get_mut(&scope)) {
-                replica.served_at = has_more.then_some(now.mono);
+        let (scope, page, has_more) = match (&request.page, &request.outlines) {
+            (Some(request), _) => {
+                let page = store.page(request);
+                let has_more = page.header.last.is_some() || !page.header.deferred.is_empty();
+                (&request.scope, page, has_more)
             }
+            (None, Some(request)) => {
+                let page = store.page_of_entries(now.mono, request);
+                let finished = page.header.compared.iter().filter(|wanted| wanted.symbols.is_none()).count();
+                (&request.scope, page, request.has_more || finished < request.outlines.len())
+            }
+            (None, None) => return response,
+        };
+        response.header.page = Some(Page { standing: standing(scope).into(), process, ..page.header });
+        response.pairs = page.pairs;
+        if let Some(replica) = scope.local(&store.codecs).and_then(|scope| self.replicas.get_mut(&scope)) {
+            replica.served_at = has_more.then_some(now.mono);
         }
         response
     }

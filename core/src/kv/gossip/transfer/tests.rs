@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod fleet;
+mod maps;
 mod too_old;
 
 use proptest::prelude::*;
@@ -368,7 +369,7 @@ proptest! {
         fleet.fill(0, PREFIX, 20, 20);
         let member = &mut fleet.members[0];
         let scope = Scope::all(&member.codecs).remove(0);
-        let page = PageRequest { scope, after, until, digests: vec![1], max_bytes };
+        let page = PageRequest { scope, after, until, digests: vec![1], max_bytes, maps: vec![1] };
         let header = Request { page: Some(page), ..Request::default() };
 
         let mut bytes = Envelope { header, pairs: Bytes::new() }.encode().to_vec();

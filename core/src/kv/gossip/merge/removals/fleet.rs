@@ -9,6 +9,7 @@ use super::Retention;
 use crate::clock::Now;
 use crate::kv::gossip::state::State;
 use crate::kv::gossip::state::fleet::{Fleet, FleetView};
+use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::{Contents, GossipConfig, GossipStore, Output};
 use crate::wire::NodeName;
 
@@ -86,6 +87,12 @@ impl GossipStore {
             state.sweep_by(Some(now.mono));
         }
         state.fleet.kept_since = self.config.kept_since(now, &state);
+
+        if state.fleet.current.repairs_entries != fleet.repairs_entries {
+            let may_be_large = |slot: &Slot| !slot.is_old_delete() && slot.packed_without_removals().is_none();
+            let keys = state.entries.iter().filter(|(_, slot)| may_be_large(slot));
+            keys.for_each(|(key, _)| self.digests.mark_changed(key));
+        }
 
         let rules = |view: &FleetView| [true, false].map(|annulus_only| view.allows_window(annulus_only));
         let before = rules(&state.fleet);

@@ -1,4 +1,4 @@
-//! Stores with their transfers, on a network that loses every broadcast.
+//! Stores with their transfers, on a network that loses every broadcast by default.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +36,10 @@ pub(super) struct Fleet {
     pub(super) failure_rate: f64,
     /// Whether comparisons are sent, so that periodic repair runs.
     pub(super) compares: bool,
+    /// Whether a writer's broadcasts are sent, once to each member.
+    pub(super) broadcasts: bool,
+    /// The share of packets that are lost.
+    pub(super) loss: f64,
     /// The bytes of all packets and streams.
     pub(super) traffic: usize,
 }
@@ -51,7 +55,16 @@ fn number(name: &NodeName) -> usize {
 impl Fleet {
     pub(super) fn new(seed: u64) -> Self {
         let rng = StdRng::seed_from_u64(seed);
-        Self { members: Vec::new(), now: Now::read(), rng, failure_rate: 0.0, compares: false, traffic: 0 }
+        Self {
+            members: Vec::new(),
+            now: Now::read(),
+            rng,
+            failure_rate: 0.0,
+            compares: false,
+            broadcasts: false,
+            loss: 0.0,
+            traffic: 0,
+        }
     }
 
     pub(super) fn add(&mut self) -> usize {
@@ -165,6 +178,11 @@ impl Fleet {
             match output {
                 Output::Send(Outbound::ToMember { to, bytes }) => self.deliver(number(&to), bytes),
                 Output::Send(Outbound::ToRandomPeer(bytes)) => self.compare(local, bytes),
+                Output::Broadcast(broadcast) if self.broadcasts && broadcast.local => {
+                    for to in self.live().into_iter().filter(|to| *to != local) {
+                        self.deliver(to, broadcast.payload.clone());
+                    }
+                }
                 _ => {}
             }
         }
@@ -180,6 +198,9 @@ impl Fleet {
 
     fn deliver(&mut self, to: usize, message: Bytes) {
         self.traffic += message.len();
+        if self.loss > 0.0 && self.rng.random_bool(self.loss) {
+            return;
+        }
         let member = &mut self.members[to];
         if !member.firewalled && !member.transfers.intercept(self.now, &mut member.store, &message) {
             member.store.handle(self.now, Input::UserMessage(message));
