@@ -20,6 +20,7 @@ mod large_maps;
 mod large_writes;
 mod local_copies;
 mod long_queues;
+mod map_removals;
 mod memory;
 mod order;
 mod quorum_loss;

@@ -1,5 +1,7 @@
 //! A map for the entries of a mergeable value, with an incrementally maintained digest.
 
+mod live;
+
 use std::borrow::Borrow;
 use std::fmt;
 use std::marker::PhantomData;
@@ -10,6 +12,8 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde::ser::{Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
+use self::live::Live;
+pub use self::live::Stripped;
 use super::lazy_value::LazyValue;
 use crate::prefetch::prefetch;
 use crate::shared_map::{self, Change, SharedMap};
@@ -21,7 +25,7 @@ const MAX_UNLISTED: usize = 16;
 const MIN_BULK: usize = 32;
 
 /// An entry of a [`DigestMap`].
-pub trait MapEntry {
+pub trait MapEntry: Sized {
     /// Returns the entry's contribution to the map's [digest](DigestMap::digest): a hash of the key and the entry. Two
     /// hashes are equal exactly when the keys and the hashed fields are.
     fn digest(&self, key: &str) -> u128;
@@ -31,6 +35,11 @@ pub trait MapEntry {
 
     /// Returns `true` if the entry marks a removal.
     fn is_tombstone(&self) -> bool;
+
+    /// Removes the tombstones from an entry for which [`is_tombstone`](Self::is_tombstone) is `true`.
+    fn stripped(&self) -> Stripped<Self> {
+        Stripped { rest: None, tombstones: 1 }
+    }
 }
 
 /// A map from names to entries whose clones share structure ([`SharedMap`]). The digest and the tombstone list are
@@ -41,13 +50,15 @@ pub struct DigestMap<V> {
     sum: LazyValue<u128>,
     /// The names of the tombstones, once computed.
     tombstones: LazyValue<SharedMap<Arc<str>, ()>>,
+    /// Set only while the map has tombstones, and they are listed.
+    live: Option<Arc<Live<V>>>,
 }
 
 impl<V> DigestMap<V> {
     /// Creates an empty map.
     #[must_use]
     pub const fn new() -> Self {
-        Self { entries: SharedMap::new(), sum: LazyValue::new(), tombstones: LazyValue::new() }
+        Self { entries: SharedMap::new(), sum: LazyValue::new(), tombstones: LazyValue::new(), live: None }
     }
 
     /// Returns the number of entries.
@@ -187,9 +198,8 @@ impl<V: MapEntry> DigestMap<V> {
         self.tombstones.get_or_init(|| self.iter().filter_map(tombstone).collect()).iter()
     }
 
-    /// Builds the list of tombstones now, so that clones inherit it. Readers remove the tombstones from a clone of the
-    /// stored value, so each of them would otherwise search the whole map.
-    pub(crate) fn list_tombstones(&self) {
+    /// Builds the list of tombstones now, so that clones inherit it and need not search the whole map.
+    fn list_tombstones(&self) {
         if self.len() > MAX_UNLISTED {
             let _ = self.tombstones();
         }
@@ -310,7 +320,7 @@ impl<V: MapEntry> DigestMap<V> {
         self.list_tombstones();
     }
 
-    /// Updates the cached digest and tombstone list after a write.
+    /// Updates the cached digest, the tombstone list and the copy without tombstones after a write.
     fn count(&mut self, key: &str, old: Option<&V>, new: Option<&V>) {
         if let Some(tombstones) = self.tombstones.get_mut() {
             match new {
@@ -318,6 +328,9 @@ impl<V: MapEntry> DigestMap<V> {
                 _ if old.is_some_and(|old| old.is_tombstone()) => _ = tombstones.remove(key),
                 _ => {}
             }
+        }
+        if self.live.is_some() {
+            self.update_live(key, old);
         }
         if let Some(sum) = self.sum.get().copied()
             && !old.zip(new).is_some_and(|(old, new)| old.same_digest(new))
@@ -427,7 +440,12 @@ impl<V> Index<&str> for DigestMap<V> {
 
 impl<V> Clone for DigestMap<V> {
     fn clone(&self) -> Self {
-        Self { entries: self.entries.clone(), sum: self.sum.clone(), tombstones: self.tombstones.clone() }
+        Self {
+            entries: self.entries.clone(),
+            sum: self.sum.clone(),
+            tombstones: self.tombstones.clone(),
+            live: self.live.clone(),
+        }
     }
 }
 

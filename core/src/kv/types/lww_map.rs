@@ -254,14 +254,14 @@ impl<V: LwwValue> Mergeable for LwwMap<V> {
         }
         let entries: DigestMap<_> = change.into_iter().collect();
         self.entries.insert_all(&entries);
-        self.entries.list_tombstones();
+        self.entries.prepare_for_readers();
         Some(Self { entries })
     }
 
     fn delta(&self, base: Option<&Self>, now: Now) -> Option<Self> {
         let nothing = Self::new();
         let mut delta = Vec::new();
-        for Change { key, before, after } in self.entries.changes_since(&base.unwrap_or(&nothing).entries) {
+        for Change { key, before, after } in self.entries.edits_of(&base.unwrap_or(&nothing).entries) {
             match (before, after) {
                 (old, Some(new)) if new.stamp < LATEST_MICROS && old.is_none_or(|old| new.order(old).is_gt()) => {
                     delta.push((key.clone(), new.clone()));
@@ -274,8 +274,8 @@ impl<V: LwwValue> Mergeable for LwwMap<V> {
                 _ => {}
             }
         }
-        let entries: DigestMap<_> = delta.into_iter().collect();
-        entries.list_tombstones();
+        let mut entries: DigestMap<_> = delta.into_iter().collect();
+        entries.prepare_for_readers();
         (!entries.is_empty()).then_some(Self { entries })
     }
 
@@ -296,8 +296,12 @@ impl<V: LwwValue> Mergeable for LwwMap<V> {
     }
 
     fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {
-        let before = before_unix_secs.map(|secs| secs.saturating_mul(1_000_000));
-        self.entries.retain_tombstones(|slot| before.is_some_and(|before| slot.stamp >= before))
+        let Some(before) = before_unix_secs.map(|secs| secs.saturating_mul(1_000_000)) else {
+            return self.entries.strip_prepared().unwrap_or_else(|| self.entries.retain_tombstones(|_| false));
+        };
+        let removed = self.entries.retain_tombstones(|slot| slot.stamp >= before);
+        self.entries.prepare_for_readers();
+        removed
     }
 
     fn is_empty(&self) -> bool {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::digest_map::{DigestMap, MapEntry, digest_of};
+use super::digest_map::{DigestMap, MapEntry, Stripped, digest_of};
 use super::lww_map::micros;
 use crate::clock::Now;
 use crate::kv::value::{ForgottenRemovals, Mergeable};
@@ -68,6 +68,12 @@ impl<V: MergeValue> MapEntry for Generation<V> {
     /// of expired tombstones find the nested ones.
     fn is_tombstone(&self) -> bool {
         self.value.as_ref().is_none_or(|value| value.clone().remove_tombstones(None) > 0)
+    }
+
+    fn stripped(&self) -> Stripped<Self> {
+        let Some(mut value) = self.value.clone() else { return Stripped { rest: None, tombstones: 1 } };
+        let tombstones = value.remove_tombstones(None);
+        Stripped { rest: Some(Self { value: Some(value), since: self.since }), tombstones }
     }
 }
 
@@ -213,14 +219,14 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
         if change.is_empty() {
             return None;
         }
-        self.entries.list_tombstones();
+        self.entries.prepare_for_readers();
         Some(Self { entries: change })
     }
 
     fn delta(&self, base: Option<&Self>, now: Now) -> Option<Self> {
         let nothing = Self::new();
         let mut delta = DigestMap::new();
-        for Change { key, before, after } in self.entries.changes_since(&base.unwrap_or(&nothing).entries) {
+        for Change { key, before, after } in self.entries.edits_of(&base.unwrap_or(&nothing).entries) {
             let changed = match (before, after) {
                 (None, Some(new)) => Some(Generation::clone(new)),
                 (Some(old), Some(new)) => match (&old.value, &new.value) {
@@ -239,7 +245,7 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
                 delta.insert(key.clone(), changed);
             }
         }
-        delta.list_tombstones();
+        delta.prepare_for_readers();
         (!delta.is_empty()).then_some(Self { entries: delta })
     }
 
@@ -288,6 +294,11 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
     }
 
     fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {
+        if before_unix_secs.is_none()
+            && let Some(removed) = self.entries.strip_prepared()
+        {
+            return removed;
+        }
         let is_old = |since: i64| before_unix_secs.is_none_or(|before| since < before.saturating_mul(1_000_000));
         let names: Vec<Arc<str>> = self.entries.tombstones().map(|(name, ())| name.clone()).collect();
         let mut removed = 0;

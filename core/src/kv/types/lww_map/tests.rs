@@ -231,3 +231,40 @@ fn readers_of_a_large_stored_map_need_not_search_it_for_tombstones() {
         assert!(stored.entries.clone().has_listed_tombstones());
     }
 }
+
+/// Returns an equal map that has none of the derived data.
+fn rebuilt(map: &Map) -> Map {
+    LwwMap { entries: map.entries.iter().map(|(key, slot)| (key.clone(), slot.clone())).collect() }
+}
+
+proptest! {
+    #[test]
+    fn a_stored_map_is_read_and_written_like_one_without_derived_data(
+        steps in prop::collection::vec((0_u8..60, 1_u8..50, 0_u8..4), 1..40),
+    ) {
+        let mut stored = Map::new();
+        for (second, (first, count, kind)) in (1..).zip(steps) {
+            let mut written = stored.clone();
+            let mut expected = rebuilt(&stored);
+            prop_assert_eq!(written.remove_tombstones(None), expected.remove_tombstones(None));
+            prop_assert_eq!(&written, &expected);
+
+            // Writes through the HTTP API keep the tombstones.
+            if first % 3 == 0 {
+                written = stored.clone();
+            }
+            for key in (first..first + count).map(|key| key.to_string()) {
+                match kind {
+                    0 => _ = written.remove(at(second), &key),
+                    _ => written.insert(at(second), key, kind),
+                }
+            }
+            let delta = written.delta(Some(&stored), at(second));
+            prop_assert_eq!(&delta, &rebuilt(&written).delta(Some(&rebuilt(&stored)), at(second)));
+            stored.join(&delta.unwrap(), at(second));
+            if kind == 1 {
+                stored.remove_tombstones(Some(second.cast_signed() - 5));
+            }
+        }
+    }
+}
