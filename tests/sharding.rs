@@ -11,6 +11,7 @@ mod journal;
 mod keys;
 mod kubernetes;
 mod labels;
+mod large_tables;
 mod lease_moves;
 mod leases;
 mod leaves;

@@ -54,24 +54,26 @@ impl Sharder {
             task::spawn(feed::run(self.registry.clone(), table.clone()));
         }
         let mut machine = table.machine.lock();
+        let wait = table.time_to_step(&machine);
+        if !wait.is_zero() {
+            return wait;
+        }
+
         // Take the inputs before reading the clock, so that no store response gets a timestamp earlier than its
         // arrival.
         let inputs = table.take_inputs();
         let now = table.clock.now();
-        if !inputs.is_empty() || now >= machine.next_deadline() {
-            inputs.into_iter().for_each(|input| machine.handle(now, input));
-            machine.observe(now, |shard| table.sample(shard));
-            machine.observe_backlogs(|shard| table.backlog(shard));
-            machine.step(now);
-            let outputs: Vec<_> = std::iter::from_fn(|| machine.poll_output()).collect();
-            let summary = machine.summary();
-            let deadline = machine.next_deadline();
-            drop(machine);
-            outputs.into_iter().for_each(|output| self.perform(table, output));
-            self.report(table, summary);
-            return deadline.saturating_sub(now);
-        }
-        machine.next_deadline().saturating_sub(now)
+        inputs.into_iter().for_each(|input| machine.handle(now, input));
+        machine.observe(now, |shard| table.sample(shard));
+        machine.observe_backlogs(|shard| table.backlog(shard));
+        machine.step(now);
+        let outputs: Vec<_> = std::iter::from_fn(|| machine.poll_output()).collect();
+        let summary = machine.summary();
+        let deadline = machine.next_deadline();
+        drop(machine);
+        outputs.into_iter().for_each(|output| self.perform(table, output));
+        self.report(table, summary);
+        deadline.saturating_sub(now)
     }
 
     fn perform(&self, table: &Arc<Table>, output: Output) {

@@ -405,9 +405,20 @@ impl ShardMachine {
             .values()
             .copied()
             .chain(suspension)
+            .chain([self.publisher.batch_end])
             .chain(self.drains.next_check(self.now))
             .filter(|at| *at > self.now);
         timers.chain(leases.and_then(|leases| leases.next_deadline(self.now))).fold(tick, Duration::min)
+    }
+
+    /// Returns when the caller must handle the `queued` inputs and run a step.
+    #[must_use]
+    pub fn next_step(&self, queued: &[Input]) -> Duration {
+        match queued {
+            [] => self.next_deadline(),
+            _ if queued.iter().all(Input::can_wait) => self.next_deadline().min(self.now + self.batch_time()),
+            _ => Duration::ZERO,
+        }
     }
 
     const fn takes_part(&self) -> bool {

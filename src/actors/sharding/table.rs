@@ -194,8 +194,15 @@ impl Table {
 
     /// Queues an input for the table's state machine.
     pub(crate) fn send(&self, input: Input) {
-        if !self.ended.is_cancelled() {
-            self.inputs.lock().push(input);
+        if self.ended.is_cancelled() {
+            return;
+        }
+        let mut inputs = self.inputs.lock();
+        // The first input of a batch has woken the actor already.
+        let must_wake = inputs.is_empty() || !input.can_wait();
+        inputs.push(input);
+        drop(inputs);
+        if must_wake {
             self.wake.notify_one();
         }
     }
@@ -270,6 +277,11 @@ impl Table {
             exchange.admit(shard, admission);
         }
         self.changed.send_replace(());
+    }
+
+    /// Returns the time until `machine`, which is this table's, must take the queued inputs and run a step.
+    pub(super) fn time_to_step(&self, machine: &ShardMachine) -> Duration {
+        machine.next_step(&self.inputs.lock()).saturating_sub(self.clock.now())
     }
 
     pub(super) fn take_inputs(&self) -> Vec<Input> {

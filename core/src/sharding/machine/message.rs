@@ -56,6 +56,14 @@ pub enum Input {
     Leave,
 }
 
+impl Input {
+    /// Returns `true` if the input concerns a single shard. A large table handles such inputs in batches.
+    #[must_use]
+    pub const fn can_wait(&self) -> bool {
+        matches!(self, Self::Serving(_) | Self::Failed(..) | Self::Stopped { .. } | Self::StatesChanged)
+    }
+}
+
 /// An action for the caller of a [`ShardMachine`](super::ShardMachine). Perform them in order.
 #[derive(Clone, Debug)]
 pub enum Output {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::handoff::Slot;
 use super::standby::doubled;
-use super::{Output, ShardMachine, Stage};
+use super::{BUSY_TICK, Output, ShardMachine, Stage};
 use crate::sharding::claim::{Claim, Figures, Held, Notes, Publication, View};
 use crate::sharding::participants::{Agreement, REFRESH_BEATS};
 
@@ -15,6 +15,10 @@ const LONGEST_REPEAT: Duration = Duration::from_secs(8);
 
 /// In a large fleet, claims take longer to spread, and the first repeat waits this long for each participant.
 const REPEAT_PER_PEER: Duration = Duration::from_millis(50);
+
+/// A table is large if it has more shards than this for each participant. Each further one lengthens a batch.
+const UNBATCHED_SHARDS: u32 = 256;
+const BATCH_TIME_PER_SHARD: Duration = Duration::from_micros(50);
 
 /// The state of this node's publications.
 #[derive(Debug, Default)]
@@ -27,6 +31,8 @@ pub(super) struct Publisher {
     /// The time of the last publication, or the last time at which the table was settled.
     quiet_since: Duration,
     repeats: u32,
+    /// Until this time, changes of single shards are collected for the next claim.
+    pub(super) batch_end: Duration,
 }
 
 impl ShardMachine {
@@ -34,6 +40,13 @@ impl ShardMachine {
     pub(super) fn echo(&self) -> Option<&Claim> {
         let member = self.participants.members.get(&self.config.own.id)?;
         Some(&member.claim).filter(|claim| claim.incarnation == self.config.incarnation)
+    }
+
+    /// Returns how long changes of single shards are collected. A step visits all shards and a claim lists all of its
+    /// node's, so one of each for every shard that starts or stops would take quadratic time and traffic.
+    pub(super) fn batch_time(&self) -> Duration {
+        let share = self.config.shards / (self.participants.live().count() as u32 + 1);
+        (BATCH_TIME_PER_SHARD * share.saturating_sub(UNBATCHED_SHARDS)).min(BUSY_TICK)
     }
 
     pub(super) fn publish(&mut self, now: Duration) {
@@ -59,6 +72,7 @@ impl ShardMachine {
         let first_repeat = (REPEAT_PER_PEER * self.participants.live().count() as u32)
             .min(self.config.agreement_timeout() / 4)
             .max(FIRST_REPEAT);
+        let batch_time = self.batch_time();
         let publisher = &mut self.publisher;
         if is_calm {
             publisher.quiet_since = now;
@@ -68,6 +82,11 @@ impl ShardMachine {
         if publisher.in_flight || !(is_changed || needs_refresh || now >= repeat_at) {
             return;
         }
+        let role = |claim: &Claim| (claim.view, claim.ready, claim.weight, claim.left, claim.session);
+        if now < publisher.batch_end && publisher.claim.as_ref().is_some_and(|old| role(old) == role(&claim)) {
+            return;
+        }
+        publisher.batch_end = now + batch_time;
         for released in publisher.claim.iter().flat_map(|published| &published.held) {
             if claim.held.binary_search_by_key(&released.shard, |held| held.shard).is_err() {
                 self.urgent_for.extend(self.slots[released.shard as usize].target.iter().map(|peer| peer.id.clone()));
