@@ -686,6 +686,34 @@ async fn watch_starts_with_the_current_value_and_ends_when_the_node_stops() {
 }
 
 #[tokio::test]
+async fn a_watch_of_changes_sends_only_the_changed_entries_of_a_map() {
+    let served = served(config()).await;
+    for target in [format!("{KEY}?changes=true"), "/api/v1/kv?prefix=annulus/kv/&changes=true".to_owned()] {
+        assert_eq!(served.get(&target).await.0, 400);
+        assert_eq!(served.get(&format!("{target}&watch=true&raw=true")).await.0, 400);
+
+        let entries: serde_json::Map<_, _> = (0..1000).map(|entry| (entry.to_string(), json!(entry))).collect();
+        served.put(KEY, json!(entries).to_string()).await;
+        let mut events = Events::open(&served, &format!("{target}&watch=true")).await;
+        let first = events.next().await.unwrap();
+        assert!(first.get("partial").is_none() && first["value"]["999"]["value"] == 999);
+
+        for (entry, value) in [("7", json!("seven")), ("8", json!(null)), ("new", json!(1))] {
+            served.put(KEY, json!({ entry: value }).to_string()).await;
+            let event = events.next().await.unwrap();
+            assert_eq!((&event["partial"], &event["value"][entry]["value"]), (&json!(true), &value));
+            assert_eq!(Vec::from_iter(event["value"].as_object().unwrap().keys()), [entry]);
+        }
+
+        served.delete(KEY).await;
+        assert_eq!(events.next().await.unwrap()["value"], json!(null));
+        served.put(KEY, r#"{"a": 1}"#).await;
+        assert_eq!(events.next().await.unwrap().get("partial"), None);
+    }
+    served.end().await;
+}
+
+#[tokio::test]
 async fn events_are_streamed_as_they_happen() {
     let served = served(config()).await;
     let mut events = Events::open(&served, "/api/v1/events").await;

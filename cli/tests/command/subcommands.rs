@@ -518,6 +518,13 @@ fn watch_commands_print_the_current_state_then_each_change() {
     agent.text(&["kv", "put", "annulus/kv/k", r#"{"a": 1}"#]);
     assert_eq!(changes.next().unwrap()["value"]["a"]["value"], 1);
 
+    let (mut entries, mut changed) = watch(&["kv", "watch", "annulus/kv/k", "--changes"]);
+    assert_eq!(changed.next().unwrap()["value"]["a"]["value"], 1);
+    agent.text(&["kv", "put", "annulus/kv/k", r#"{"b": 2}"#]);
+    let line = changed.next().unwrap();
+    assert!(line["partial"] == true && line["value"]["b"]["value"] == 2 && line["value"].get("a").is_none(), "{line}");
+    entries.kill().and_then(|()| entries.wait()).unwrap();
+
     let (mut ring, mut changes) = watch(&["ring", "watch", "ingester", "--output", "json"]);
     assert_eq!(changes.next().unwrap()["instances"][0]["id"], "n1");
     agent.text(&["ring", "forget", "ingester", "n1"]);

@@ -1,6 +1,7 @@
 //! Handlers that read and write store values as JSON.
 
 mod application;
+mod changes;
 pub(crate) mod condition;
 mod raw;
 
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value as Json;
 
+use self::changes::SentMaps;
 use self::condition::Condition;
 use super::json_form::JsonForm;
 use crate::actors::gossip::catch_up::Keys;
@@ -53,16 +55,24 @@ struct StoreChange {
     key: String,
     version: Option<u64>,
     value: Option<JsonForm>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    partial: bool,
 }
 
 impl StoreChange {
     fn new(change: &KeyChange, value: Option<JsonForm>) -> Self {
-        Self { key: change.key.to_string(), version: change.entry.as_ref().map(|entry| entry.version), value }
+        Self {
+            key: change.key.to_string(),
+            version: change.entry.as_ref().map(|entry| entry.version),
+            value,
+            partial: false,
+        }
     }
 }
 
 pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&["prefix", "watch", "application", "deleted", "raw", "hidden"])?;
+    call.allow_only(&["prefix", "watch", "application", "deleted", "raw", "hidden", "changes"])?;
+    check_changes(&call)?;
     let prefix = call.parameter("prefix").unwrap_or_default();
     let checks_access = call.flag("hidden")?;
     if checks_access && !call.flag("application")? {
@@ -89,7 +99,8 @@ pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(crate) async fn get(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&["watch", "raw"])?;
+    call.allow_only(&["watch", "raw", "changes"])?;
+    check_changes(&call)?;
     let key = call.name("key");
     if call.flag("watch")? {
         codec(call.node(), key)?;
@@ -116,6 +127,13 @@ async fn entry(node: &Node, key: &str) -> Result<Entry, ApiError> {
     node.store().get(key).await?.ok_or_else(|| ApiError::not_found(format!("there is no key {key:?}")))
 }
 
+fn check_changes(call: &Call) -> Result<(), ApiError> {
+    if call.flag("changes")? && (!call.flag("watch")? || call.flag("raw")?) {
+        return Err(ApiError::bad_request("changes needs watch=true, and cannot be combined with raw"));
+    }
+    Ok(())
+}
+
 /// Streams the changes of the key or prefix `name`. Skips notifications that only report an unreachable store.
 fn watch(call: &Call, name: &str, changes: Watch) -> Result<Response, ApiError> {
     let codecs = call.node().codecs();
@@ -125,7 +143,13 @@ fn watch(call: &Call, name: &str, changes: Watch) -> Result<Response, ApiError> 
     let is_raw = call.flag("raw")?;
     let fresh = changes.filter(|change| std::future::ready(change.fresh));
     let shown = fresh.map(move |change| if is_raw { raw::show(&change) } else { show(&codecs, &change) });
-    call.shared.streams.begin(call.node(), shown)
+    let env = call.node().env().clone();
+    let mut sent = call.flag("changes")?.then(SentMaps::default);
+    let events = shown.map(move |event| match &mut sent {
+        Some(sent) => sent.reduce(event, env.now()),
+        None => event,
+    });
+    call.shared.streams.begin(call.node(), events)
 }
 
 /// Converts a change for a watcher.

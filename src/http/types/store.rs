@@ -52,6 +52,9 @@ pub struct StoreChange {
     pub version: Option<u64>,
     /// The value. Null if the key does not exist or its value has no JSON form.
     pub value: Value,
+    /// Whether `value` has only the entries that changed since the key's previous event. Needs `changes=true`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub partial: bool,
 }
 
 /// The response to `PUT /api/v1/kv/{key}`.

@@ -22,6 +22,10 @@ pub(crate) struct WatchArgs {
     /// null after a delete. With --raw, the key and a colon precede each value.
     #[arg(long)]
     recurse: bool,
+    /// After a map's first line, print only its changed entries, and mark such lines as "partial". Each line has the
+    /// key, its version and its value.
+    #[arg(long, conflicts_with = "raw")]
+    changes: bool,
 }
 
 impl WatchArgs {
@@ -35,12 +39,15 @@ impl WatchArgs {
             path += "&raw=true";
         }
 
+        if self.changes {
+            path += "&changes=true";
+        }
         let mut changes = client.stream(&path).await?;
         loop {
             let change: StoreChange = changes.next().await?;
             if self.raw {
                 self.print_raw(&change)?;
-            } else if self.recurse {
+            } else if self.recurse || self.changes {
                 output.print(&change, || compact_json(&json!(change)))?;
             } else {
                 output.print(&change, || compact_json(&change.value))?;
