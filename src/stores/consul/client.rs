@@ -333,7 +333,7 @@ impl Client {
             *logged = Some(Instant::now());
             tracing::warn!(
                 prefix,
-                "Consul hides some keys from this node's ACL token. See docs/operations.md for the rules that it needs"
+                "Consul hides some keys from this node's ACL token. See docs/stores.md for the rules that it needs"
             );
         }
     }
