@@ -14,9 +14,12 @@ fn start(nodes: usize) -> Cluster {
     cluster
 }
 
+fn sees(node: &Node, name: &str, state: MemberState) -> bool {
+    node.members().list.iter().any(|member| member.name.as_str() == name && member.state == state)
+}
+
 fn all_see(cluster: &Cluster, name: &str, state: MemberState) -> bool {
-    let agrees = |node: &Node| node.members().find(name).is_some_and(|member| member.state == state);
-    cluster.nodes().all(agrees)
+    cluster.nodes().all(|node| sees(node, name, state))
 }
 
 /// Advances the time, and runs `check` every 50 ms.
@@ -34,7 +37,7 @@ fn killed_actors_do_not_look_like_a_crash_and_do_not_hide_a_later_one() {
         for fault in [Fault::Stop, Fault::Panic] {
             cluster.run(async { cluster.nodes().for_each(|node| node.drill(actor, fault).unwrap()) });
             watch(&cluster, 12, || {
-                assert!(cluster.nodes().all(|node| all_see(&cluster, node.id(), MemberState::Alive)))
+                assert!(cluster.nodes().all(|node| all_see(&cluster, node.id(), MemberState::Alive)));
             });
         }
     }
@@ -72,6 +75,6 @@ fn a_leave_is_no_crash_even_if_its_packets_are_lost() {
     cluster.lose(1.0);
     cluster.leave(4);
     cluster.lose(0.0);
-    let is_dead = |node: &Node| node.members().find("node-4").is_some_and(|one| one.state == MemberState::Dead);
+    let is_dead = |node: &Node| sees(node, "node-4", MemberState::Dead);
     watch(&cluster, 2, || assert!(!cluster.nodes().any(is_dead)));
 }

@@ -25,7 +25,7 @@ fn text(seed: usize) -> Value {
     Value::from(&(0..20).map(word).collect::<String>()[..ENTRY_BYTES])
 }
 
-fn change(cluster: &Cluster, at: usize, change: impl Fn(&mut Map, &Node)) {
+fn change(cluster: &Cluster, at: usize, change: impl Fn(&mut Map, &Node) + Sync) {
     let node = cluster.node(at);
     let write = |map: Option<Map>| {
         let mut map = map.unwrap_or_default();
