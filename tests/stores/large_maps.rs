@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use annulus::config::ReadyWithoutSeeds;
 use annulus::kv::LwwMap;
 use annulus::node::Concern;
 use annulus::testing::Cluster;
@@ -57,6 +58,7 @@ fn start() -> Cluster {
         config.rings[0].num_tokens = 4;
         config.node.data_dir = directory.path().join(number.to_string()).display().to_string();
         config.memberlist.durable = true;
+        config.memberlist.ready_without_seeds = ReadyWithoutSeeds::Always;
     });
     let cluster = builder.start();
     change(&cluster, 0, |map, node| {

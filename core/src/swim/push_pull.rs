@@ -217,11 +217,12 @@ impl PushPulls {
     }
 
     /// Starts a push/pull with a peer whose ack said that it does not know this node. Only Annulus sends such acks, so
-    /// the state includes Annulus-only values, such as shard claims.
+    /// the state includes Annulus-only values, such as shard claims. A peer that was forgotten during a partition is
+    /// taken to transfer pages, because it would otherwise be sent all values, which it mostly has.
     pub(super) fn begin_with_restarted(&mut self, now: Instant, to: Destination, shared: &mut Shared) {
         let exchange = self.open(now, to, Purpose::Rejoin, shared);
         let known = shared.members.iter().find(|member| member.socket_addr() == Some(to.addr));
-        let support = known.map_or(Support::Common, |member| Support::of(&member.announced));
+        let support = known.map_or(Support::Pages, |member| Support::of(&member.announced));
         request_user_state(exchange, true, support.max(Support::OwnTypes), shared);
     }
 
