@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -78,6 +79,8 @@ impl Connector {
         }
         let make = move |contents: &[Vec<u8>]| {
             let (mut config, validity) = client_config(&authorities, own.as_ref(), contents)?;
+            // A resumed session would skip the verification of both certificates.
+            config.resumption = Resumption::disabled();
             config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
             Ok((Arc::new(config), validity))
         };

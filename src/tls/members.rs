@@ -39,8 +39,8 @@ use super::validity::{first_to_expire, span};
 /// Maximum number of cached server sessions (about 1 KB each), and of peers with cached client sessions.
 const MAX_SESSIONS: usize = 4096;
 
-/// Maximum number of cached session tickets per peer.
-const MAX_TICKETS: usize = 8;
+/// The size of each peer's cache of session tickets. With only 8, rustls up to 0.23.43 evicts every ticket at once.
+const MAX_TICKETS: usize = 16;
 
 /// TLS settings for connections between members.
 #[derive(Clone, Debug)]

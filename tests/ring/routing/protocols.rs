@@ -28,7 +28,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{RootCertStore, ServerConfig, crypto};
+use tokio_rustls::rustls::{HandshakeKind, RootCertStore, ServerConfig, crypto};
 use tonic::codegen::Service;
 use tonic::server::{NamedService, StreamingService};
 use tonic::transport::server::TcpIncoming;
@@ -173,8 +173,9 @@ async fn tonic_service_works_behind_the_layer() {
     assert_eq!(unary(&channel, SAY, "hello").await, Ok("restarted: hello".to_owned()));
 }
 
-/// Serves HTTP/1.1 and HTTP/2 over mutual TLS. Responses repeat the request's body and trailers.
-fn serve_mutual_tls(listener: TcpListener, authority: &Authority) {
+/// Serves HTTP/1.1 and HTTP/2 over mutual TLS. Responses repeat the request's body and trailers. Returns the kind
+/// of each handshake.
+fn serve_mutual_tls(listener: TcpListener, authority: &Authority) -> mpsc::UnboundedReceiver<HandshakeKind> {
     let provider = Arc::new(crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();
@@ -191,14 +192,17 @@ fn serve_mutual_tls(listener: TcpListener, authority: &Authority) {
         let seen = format!("{:?} {}", request.version(), host.unwrap());
         Response::builder().header("x-seen", seen).header("trailer", "x-sum").body(request.into_body()).unwrap()
     });
+    let (report, handshakes) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let Ok(stream) = acceptor.accept(stream).await else { continue };
+            let _ = report.send(stream.get_ref().1.handshake_kind().unwrap());
             let builder = auto::Builder::new(TokioExecutor::new());
             let service = TowerToHyperService::new(app.clone());
             tokio::spawn(builder.serve_connection(TokioIo::new(stream), service).into_owned());
         }
     });
+    handshakes
 }
 
 /// Sends a request with a trailer through `layer`. Returns the response's status, `x-seen`, body and trailer.
@@ -250,21 +254,28 @@ async fn host_and_trailers_are_forwarded_over_mutual_tls_in_both_http_versions()
 }
 
 #[tokio::test]
-async fn an_open_connection_is_not_reused_long_after_its_authority_was_removed() {
+async fn a_renewed_connection_verifies_the_certificates_again() {
     let (listener, address) = listen().await;
     let (_nodes, layer) = owner_and_gateway(&address).await;
     let authority = Authority::new("shop");
-    serve_mutual_tls(listener, &authority);
+    let mut handshakes = serve_mutual_tls(listener, &authority);
     let files = MemberFiles::of(&authority);
     let tls = ClientTls::new().ca_file(files.path("ca")).server_name("shop.internal");
     let layer = layer.http2().tls(&tls.identity(files.path("cert"), files.path("key"))).unwrap();
+    let await_renewal = async || {
+        tokio::time::pause();
+        tokio::time::advance(std::time::Duration::from_secs(15 * 60)).await;
+        tokio::time::resume();
+    };
     assert_eq!(post(layer.clone()).await.0, 200);
+    assert_eq!(handshakes.try_recv(), Ok(HandshakeKind::Full));
+    await_renewal().await;
+    assert_eq!(post(layer.clone()).await.0, 200);
+    assert_eq!(handshakes.try_recv(), Ok(HandshakeKind::Full));
 
     files.trust(&[&Authority::new("other")]);
     assert_eq!(post(layer.clone()).await.0, 200, "the connection is reused");
-    tokio::time::pause();
-    tokio::time::advance(std::time::Duration::from_secs(15 * 60)).await;
-    tokio::time::resume();
+    await_renewal().await;
     let (status, _, reason, _) = post(layer).await;
     assert!(status == 502 && reason.contains("TLS handshake with"), "{status} {reason}");
 }
