@@ -20,6 +20,8 @@ pub use crate::node::inventory::{Capacity, Inventory};
 pub use crate::stores::consul::store::{ConsulStore, VALUE_LIMIT};
 #[cfg(feature = "etcd")]
 pub use crate::stores::etcd::store::{EtcdStore, REQUEST_LIMIT};
+#[cfg(feature = "_tls")]
+pub use crate::tls::provider::crypto_provider;
 
 pub mod dskit {
     pub use crate::config::dskit::*;

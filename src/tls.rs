@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `files.rs` | a value that is built from files and rebuilt when they change |
 //! | `pem.rs` | PEM parsing |
+//! | `provider.rs` | the choice of cryptography |
 //! | `reload.rs` | the interface for monitoring the files; the only part that is built without TLS |
 //! | `validity.rs` | validity periods of certificates |
 //! | `connector.rs` | TLS client |
@@ -29,6 +30,8 @@ mod handshake_error;
 mod members;
 #[cfg(feature = "_tls")]
 mod pem;
+#[cfg(feature = "_tls")]
+pub(crate) mod provider;
 mod reload;
 #[cfg(feature = "_tls")]
 mod validity;

@@ -70,7 +70,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ),
             ("env", &["kv", "clock"]),
             ("histogram", &[]),
-            ("internal", &["actors", "config", "env", "http", "node", "readers", "stores", "transport", CORE]),
+            ("internal", &["actors", "config", "env", "http", "node", "readers", "stores", "tls", "transport", CORE]),
             ("manual", &[]),
             ("task", &[]),
             ("text_file", &[]),

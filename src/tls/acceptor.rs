@@ -7,11 +7,11 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::server::TlsStream;
 
 use super::files::FromFiles;
 use super::pem::{certificates, private_key, unusable};
+use super::provider::crypto_provider;
 use super::reload::{Reload, Validity};
 use super::validity::first_to_expire;
 
@@ -29,7 +29,7 @@ impl Acceptor {
         let paths = vec![cert.clone(), key.clone()];
         let make = move |contents: &[Vec<u8>]| {
             let [chain, private] = contents else { return Err("expected a certificate and a key file".to_owned()) };
-            let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            let builder = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
                 .with_safe_default_protocol_versions()
                 .map_err(|error| error.to_string())?;
             let chain = certificates(chain, &cert)?;

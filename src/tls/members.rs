@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use tokio_rustls::rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::server::{ParsedCertificate, ServerSessionMemoryCache};
@@ -33,6 +33,7 @@ use super::connector::{Authorities, NoVerification, OwnCertificate, trusted};
 use super::files::FromFiles;
 use super::handshake_error::BadCertificate;
 use super::pem::{certificates, private_key, unusable};
+use super::provider::crypto_provider;
 use super::reload::{Reload, Span, Validity};
 use super::validity::{first_to_expire, span};
 
@@ -220,7 +221,7 @@ fn explain_rejection(options: &MemberTlsOptions, name: Option<&ServerName<'_>>, 
 /// Returns a provider restricted to the `wanted` cipher suites, or with all of rustls's if the list is empty. As in Go,
 /// TLS 1.3 suites need not be listed. If any is listed, the unlisted ones are disabled.
 fn provider(wanted: &[String]) -> Arc<CryptoProvider> {
-    let mut provider = ring::default_provider();
+    let mut provider = crypto_provider();
     // rustls's `TLS13_AES_128_GCM_SHA256` is Go's `TLS_AES_128_GCM_SHA256`.
     let name = |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
     let is_wanted = |suite: &SupportedCipherSuite| wanted.contains(&name(suite));

@@ -165,7 +165,7 @@ pub(crate) async fn read_body(mut response: Response, limit: usize) -> Result<Op
 /// or a change elsewhere. Connections are not reused, so a request never fails on one that the node has just closed.
 pub(crate) fn builder() -> ClientBuilder {
     // reqwest uses the process-wide provider. This call fails only if one is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = annulus::internal::crypto_provider().install_default();
     reqwest::Client::builder()
         .no_proxy()
         .redirect(Policy::none())

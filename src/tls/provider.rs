@@ -1,0 +1,12 @@
+//! The cryptography of all TLS connections.
+
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+
+/// Returns the provider that is built on `ring`.
+///
+/// rustls deprecates it because it has no post-quantum key exchange. The alternative, `aws-lc-rs`, would add two CPU
+/// minutes to every first build.
+#[allow(deprecated, reason = "only from rustls 0.23.48 on")]
+pub fn crypto_provider() -> CryptoProvider {
+    ring::default_provider()
+}
