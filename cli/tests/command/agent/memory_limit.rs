@@ -3,12 +3,10 @@
 use std::process::Command;
 
 use annulus_testkit::cluster::agent::Agent;
-use annulus_testkit::cluster::fleet::WAIT_TIMEOUT;
-use annulus_testkit::wait_until;
 
 const CONFIG: &str = "
 node: { id: only }
-memberlist: { bind_addr: [127.0.0.1], bind_port: 0, obsolete_entries_timeout: 1s }
+memberlist: { bind_addr: [127.0.0.1], bind_port: 0 }
 http: { listen: '127.0.0.1:0' }
 ";
 
@@ -49,6 +47,5 @@ async fn writes_are_refused_before_the_limit_and_deletes_make_room() {
     for number in 0..5 {
         assert_eq!(agent.request("DELETE", &path(number), "").await.0, 200);
     }
-    let has_room = wait_until(WAIT_TIMEOUT, async || agent.request("PUT", &path(written), &body).await.0 == 200).await;
-    assert!(has_room, "the deleted keys' room has not returned");
+    assert_eq!(agent.request("PUT", &path(written), &body).await.0, 200, "a delete frees room at once");
 }

@@ -192,7 +192,7 @@ pub(crate) struct Origin {
     pub(crate) is_quiet: bool,
     /// Whether the change needs neither admission nor room, because it is from this node's disk.
     pub(crate) is_trusted: bool,
-    /// The size that all values may have after this change, if it is lower than the store's limit.
+    /// The size that all values may have after this change, if it differs from the store's limit.
     pub(crate) ceiling: Option<usize>,
 }
 
@@ -213,6 +213,8 @@ pub(crate) struct State {
     pub(crate) in_progress: Option<InProgress>,
     /// The sum of `size_bound` over all entries.
     pub(crate) bytes: usize,
+    /// The values whose `size_bound` may be too high, because they have changed.
+    unmeasured: BTreeSet<Arc<str>>,
     /// The part of the entries that rings and Annulus's own records take.
     pub(crate) internal: Usage,
     /// One counter for all keys, so that versions keep increasing when a key is purged and recreated.
@@ -299,6 +301,11 @@ impl State {
             self.bytes = self.bytes.saturating_sub(old.size_bound());
             self.internal.remove(old);
             self.ledger.remove(key, old);
+            if slot.route().holds_values() && slot.open().is_some_and(|stored| stored.encoded.is_none()) {
+                self.unmeasured.insert(key.clone());
+            } else {
+                self.unmeasured.remove(key);
+            }
         }
 
         self.bytes = self.bytes.saturating_add(slot.size_bound());
@@ -321,6 +328,7 @@ impl State {
         self.tombstones.purged(&key, old.tombstones());
         self.ledger.remove(&key, &old);
         self.unsettled.remove(&key);
+        self.unmeasured.remove(&key);
         self.fates.remove(&key);
         if let Some(journal) = &mut self.journal {
             journal.add(&key, old.route());

@@ -19,6 +19,7 @@ mod recreation;
 mod removal_histories;
 mod removals;
 mod repetition;
+mod room;
 mod withdrawals;
 
 use std::time::Duration;

@@ -111,6 +111,22 @@ impl GossipStore {
         &mut self,
         now: Now,
         key: &str,
+        next: Stored,
+        merged: Merged,
+        encoded: Option<Bytes>,
+        origin: Origin,
+    ) -> Result<Committed, CommitError> {
+        match next.liveness.deleted {
+            true => self.commit_delete(now, key, next, merged, encoded, origin),
+            false => self.commit_value(now, key, next, merged, encoded, origin),
+        }
+    }
+
+    /// Like [`GossipStore::commit`], and stores the value even in a deleted key.
+    pub(super) fn commit_value(
+        &mut self,
+        now: Now,
+        key: &str,
         mut next: Stored,
         merged: Merged,
         encoded: Option<Bytes>,
@@ -131,10 +147,15 @@ impl GossipStore {
         let wire = next.pair_of(key, encoded);
 
         if beats.is_none() {
-            next.size_bound = next.size_bound.saturating_add(wire.value.len());
+            let rest = if change.is_same(&value) { 0 } else { next.size_bound };
+            next.size_bound = rest.saturating_add(wire.value.len());
         }
         let earlier = self.contents.slot(key);
-        let room = self.make_room(now, earlier.as_ref(), &next.codec, origin);
+        let mut room = self.make_room(now, earlier.as_ref(), &next.codec, origin);
+        if room.is_some_and(|room| room < next.size_bound) {
+            self.contents.measure_except(key);
+            room = self.make_room(now, earlier.as_ref(), &next.codec, origin);
+        }
         next.fit(&value, room.ok_or(CommitError::Exceeds(Limit::Keys))?)?;
         if origin.is_local {
             if beats.is_none() && !next.liveness.deleted {

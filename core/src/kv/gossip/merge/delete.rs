@@ -1,10 +1,16 @@
-//! Local deletes of keys.
+//! Deletes of keys.
+//!
+//! A deleted value gives up its content at once, so that its room is free. It keeps the content until the delete is old
+//! only if some member [merges old content](super::recreation), or if the delete could not be sent without it.
+
+use bytes::Bytes;
 
 use super::combine::Merged;
-use super::commit::CommitError;
+use super::commit::{CommitError, Committed};
 use super::order::delete_time;
+use super::outcome::Limit;
 use crate::clock::Now;
-use crate::kv::codec::Codec as _;
+use crate::kv::codec::{Codec as _, KeyCodec};
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
@@ -66,6 +72,59 @@ impl GossipStore {
         committed.map_err(|error| error.into_store_error(key, &self.config))?;
         self.settle_keyless(now, key);
         Ok(())
+    }
+
+    /// Commits a deleted key. A new delete does not fail for the size of its content.
+    pub(super) fn commit_delete(
+        &mut self,
+        now: Now,
+        key: &str,
+        next: Stored,
+        merged: Merged,
+        encoded: Option<Bytes>,
+        origin: Origin,
+    ) -> Result<Committed, CommitError> {
+        if self.drops_content(now, &next.codec, next.liveness)
+            && let Some(placeholder) = self.placeholder(now, &next.codec, next.liveness)
+        {
+            return self.commit_beyond_limit(now, key, Stored { own: None, ..next }, placeholder, origin);
+        }
+
+        let error = match self.commit_value(now, key, next.clone(), merged, encoded, origin) {
+            Err(error @ CommitError::Exceeds(Limit::Bytes | Limit::Value { .. })) => error,
+            committed => return committed,
+        };
+        let value = match self.contents.lookup(key) {
+            Some(earlier) => (earlier.liveness != next.liveness).then_some(earlier.value),
+            None => self.placeholder(now, &next.codec, next.liveness),
+        };
+        self.commit_beyond_limit(now, key, next, value.ok_or(error)?, origin)
+    }
+
+    /// Commits a delete with a placeholder or the key's earlier content, however full the store is.
+    fn commit_beyond_limit(
+        &mut self,
+        now: Now,
+        key: &str,
+        next: Stored,
+        value: Value,
+        origin: Origin,
+    ) -> Result<Committed, CommitError> {
+        let encoded = value.is::<NoContent>().then(Bytes::new);
+        let next = Stored { value: value.clone(), ..next };
+        self.commit_value(now, key, next, Merged::whole(value), encoded, Origin { ceiling: Some(usize::MAX), ..origin })
+    }
+
+    /// Returns `true` if a key with this delete holds only a placeholder.
+    pub(super) fn drops_content(&self, now: Now, codec: &KeyCodec, delete: Liveness) -> bool {
+        codec.holds_values() && self.all_discard(codec) && self.placeholder(now, codec, delete).is_some()
+    }
+
+    /// Returns a value that can stand for the content of a deleted key. Peers accept a delete without any value only
+    /// if they keep it for the removal window.
+    fn placeholder(&self, now: Now, codec: &KeyCodec, delete: Liveness) -> Option<Value> {
+        let is_kept = || self.retention().keeps_delete(now.unix_secs(), codec, delete);
+        codec.empty().or_else(|| is_kept().then(|| Value::new(NoContent)))
     }
 
     /// Returns the state to delete for a key whose content is unknown. Returns `None` if the key is invalid, or if its

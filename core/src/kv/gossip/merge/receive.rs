@@ -11,6 +11,7 @@ use crate::clock::Now;
 use crate::kv::codec::{Codec, KeyCodec};
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::slot::Slot;
+use crate::kv::gossip::state::stored::Stored;
 use crate::kv::gossip::state::{FUTURE_REPORT_INTERVAL, Origin};
 use crate::kv::gossip::{Contents, GossipStore, Output};
 use crate::kv::pair::ExtendedPair;
@@ -120,11 +121,12 @@ impl GossipStore {
 
         let content = stored.as_ref().filter(|stored| !stored.is_old_delete()).map(|stored| &stored.value);
         let no_content = liveness.deleted && pair.added.no_content;
+        // A live copy may have tombstones that follow a recent delete.
+        let is_outdated =
+            |delete: &Stored| delete.liveness >= liveness && (liveness.deleted || !delete.is_recent_delete());
         let value = match content {
             Some(content) if no_content => content.clone(),
-            None if stored.as_ref().is_some_and(|old_delete| old_delete.liveness >= liveness) => {
-                return Ok(Outcome::Unchanged);
-            }
+            None if stored.as_ref().is_some_and(is_outdated) => return Ok(Outcome::Unchanged),
             None if no_content || liveness.expired(now, self.config.obsolete_timeout) => {
                 if !is_kept_delete {
                     return Ok(Outcome::Unchanged);

@@ -107,7 +107,7 @@ impl GossipStore {
 
     pub(crate) fn sweep_key(&mut self, now: Now, key: &str) {
         let Some(mut stored) = self.contents.lookup(key) else { return };
-        if stored.is_old_delete() || self.retention().can_purge(now, &stored) {
+        if stored.liveness.deleted && (!stored.is_recent_delete() || self.retention().can_purge(now, &stored)) {
             if self.retention().keeps_delete(now.unix_secs(), &stored.codec, stored.liveness) {
                 self.keep_delete(now, key, stored.codec, stored.liveness, Origin::PEER);
                 return;
@@ -171,7 +171,7 @@ impl GossipStore {
     /// it.
     pub(crate) fn lookup_swept(&mut self, now: Now, key: &str) -> Option<Stored> {
         let mut stored = self.contents.lookup(key)?;
-        if stored.is_old_delete() && !self.retention().keeps_removals(&stored.codec) {
+        if stored.liveness.deleted && !stored.is_recent_delete() && !self.retention().keeps_removals(&stored.codec) {
             self.purge(key);
             return None;
         }

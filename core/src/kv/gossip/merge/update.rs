@@ -71,7 +71,7 @@ impl GossipStore {
                 Update { value: added, bytes, liveness: joined.liveness, ..update }
             }
             None if latest.splits(sent.liveness) => return Ok(Outcome::Unchanged),
-            // A deleted key still collects content, which members that merge old content need.
+            // A deleted key still collects content if members that merge old content need it.
             None => update,
         };
         let outcome = self.join_update(now, key, codec.clone(), update, next, origin)?;
@@ -98,6 +98,16 @@ impl GossipStore {
     ) -> Result<Outcome, Rejection> {
         let Update { value: incoming, bytes, liveness, horizon } = update;
         let latest = stored.as_ref().map_or(liveness, |stored| stored.liveness.merge(liveness, &codec));
+        if let Some(deleted) = stored.as_ref().filter(|stored| latest.deleted && stored.liveness == latest)
+            && self.drops_content(now, &codec, latest)
+        {
+            // The sender has missed the delete.
+            if !liveness.deleted && !origin.is_quiet {
+                self.sender().broadcast_part(now, key.into(), deleted, &deleted.value, deleted.version, false);
+            }
+            return Ok(Outcome::Unchanged);
+        }
+
         let announced = Origin { is_quiet: false, ..origin };
         let (next, merged, origin) = match stored {
             Some(mut stored) if stored.survives(latest) => {

@@ -132,7 +132,7 @@ impl GossipStore {
         let Some(fate) = self.contents.lock().fates.get(&*claim.key).copied() else { return Ok(0) };
         let is_removed = || {
             let held = self.contents.lookup(&claim.key).zip(claim.change.as_ref());
-            held.is_none_or(|(stored, change)| stored.whole().removal_of(change).is_some())
+            held.is_none_or(|(stored, change)| stored.liveness.deleted || stored.whole().removal_of(change).is_some())
         };
         let is_up_to = |lost: u64| lost > 0 && claim.version <= lost;
         if is_up_to(fate.key_lost) || (is_up_to(fate.entries_lost) && is_removed()) {
@@ -302,8 +302,7 @@ impl Response {
             false => decode(&*stored.codec, &pair.value, Some(&stored.value)),
         };
         let Ok(value) = value else { return Self::None };
-        if !stored.is_old_delete() && !matches!(combine::merged(&*stored.codec, stored.whole(), &value, now), Ok(None))
-        {
+        if !held.deleted && !matches!(combine::merged(&*stored.codec, stored.whole(), &value, now), Ok(None)) {
             return Self::None;
         }
         let removal = if held.deleted { Some(held.delete_time()) } else { stored.whole().removal_of(&value) };

@@ -24,6 +24,19 @@ impl Contents {
         self.lock().entries.get(key).filter(|slot| !slot.is_old_delete()).map(Slot::size_bound)
     }
 
+    /// Corrects the sizes of the changed values other than `key`. Until then, every change counts as growth, even one
+    /// that removes or replaces entries.
+    pub(crate) fn measure_except(&self, key: &str) {
+        let mut state = self.lock();
+        let mut changed = std::mem::take(&mut state.unmeasured);
+        state.unmeasured.extend(changed.take(key));
+        drop(state);
+
+        for slot in changed.iter().filter_map(|name| self.slot(name)) {
+            self.with_encoding(slot);
+        }
+    }
+
     /// Returns a key's value with all tombstones of the removal window.
     #[must_use]
     pub fn with_old_tombstones(&self, key: &str) -> Option<Value> {

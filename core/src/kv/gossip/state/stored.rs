@@ -91,8 +91,14 @@ pub(crate) fn is_recent(changed: Instant, now: Now) -> bool {
 }
 
 impl Stored {
+    /// Returns `true` for a delete without a value. If its type has no empty value, it may also be recent.
     pub(crate) fn is_old_delete(&self) -> bool {
         self.liveness.deleted && self.value.is::<NoContent>()
+    }
+
+    /// Returns `true` for a delete that is kept even without the removal window.
+    pub(crate) const fn is_recent_delete(&self) -> bool {
+        self.deleted_since.is_some()
     }
 
     /// Returns a pair that carries `value`, which is all or part of the stored value.

@@ -18,7 +18,6 @@ fn a_deleted_key_is_gone_and_stays_gone_when_old_messages_arrive() {
     assert_eq!(changed, [(KEY.to_owned(), None)]);
     assert!(delete[0].local, "a leaving node must wait until the delete is sent");
     assert!(pair_of(&delete[0]).deleted);
-    assert_eq!(names(&delete[0]), ["a"], "dskit expects the whole value with a delete");
 
     deliver(&mut there, now, &delete);
     let (forwarded, changed) = outputs(&mut there);
