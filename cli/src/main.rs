@@ -126,6 +126,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    std::panic::set_hook(Box::new(output::log::report_panic));
     let cli: Cli = arguments::parse();
     let code = match run(cli) {
         Ok(code) => code,

@@ -5,6 +5,7 @@
 //! a dedicated thread through a bounded queue that drops them when full. Dropped lines are counted and reported as
 //! the problem `log_unwritable`.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::panic::PanicHookInfo;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -74,15 +75,14 @@ impl LostLines {
 }
 
 impl Log {
-    /// Starts the writer thread and routes [`print_stderr`] and panic messages through it.
-    pub(crate) fn start() -> io::Result<Self> {
+    /// Starts the writer thread and routes [`print_stderr`] through it.
+    pub(crate) fn start() -> anyhow::Result<Self> {
         let (lines, waiting) = sync_channel(QUEUE_CAPACITY);
         let log = Self { lines, lost: Arc::default() };
         let lost = log.lost.clone();
-        std::thread::Builder::new().name("annulus-log".to_owned()).spawn(move || write_all(&waiting, &lost))?;
+        let writer = std::thread::Builder::new().name("annulus-log".to_owned());
+        writer.spawn(move || write_all(&waiting, &lost)).map_err(|error| anyhow::anyhow!(no_thread(&error)))?;
         let _ = LOG.set(log.clone());
-        // The default hook would block on the standard error lock.
-        std::panic::set_hook(Box::new(report_panic));
         Ok(log)
     }
 
@@ -175,7 +175,21 @@ fn write(to: &mut impl Write, mut text: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-fn report_panic(panic: &PanicHookInfo<'_>) {
+fn no_thread(cause: &dyn Display) -> String {
+    format!("cannot start a thread: {cause}. Raise the limit on tasks (ulimit -u, TasksMax, pids.max) or on memory")
+}
+
+/// The process's panic hook. The default hook would block on the standard error lock.
+///
+/// Exits if tokio could not start a thread. Unwinding would end only the task that needed it, or hang in the runtime.
+pub(crate) fn report_panic(panic: &PanicHookInfo<'_>) {
+    let message = panic.payload().downcast_ref::<String>();
+    if let Some(cause) = message.and_then(|message| message.strip_prefix("OS can't spawn worker thread: ")) {
+        print_stderr(&format!("annulus: {}", no_thread(&cause)));
+        finish();
+        std::process::exit(1);
+    }
+
     let thread = std::thread::current();
     let name = thread.name().unwrap_or("an unnamed thread");
     let trace = std::backtrace::Backtrace::capture();

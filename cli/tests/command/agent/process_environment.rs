@@ -17,7 +17,7 @@ use annulus::config::{ConfigBuilder, StoreKind};
 use annulus::internal::transport::MemoryNetwork;
 use annulus::kv::LwwMap;
 use annulus::{Config, Exit, Node};
-use annulus_testkit::cluster::agent::Agent;
+use annulus_testkit::cluster::agent::{Agent, AgentBuilder};
 use annulus_testkit::cluster::fleet::MIRROR;
 use annulus_testkit::faults::lossy::LossyTransport;
 use annulus_testkit::{PortLease, wait_until};
@@ -119,6 +119,22 @@ async fn log_file_at_the_size_limit_does_not_affect_the_agent() {
         assert!(Command::new("prlimit").args(arguments).status().unwrap().success());
     };
     a_log_that_cannot_be_written(&[], || log.reopen().unwrap().into(), limit).await;
+}
+
+#[test]
+fn agent_that_cannot_start_a_thread_exits_with_1() {
+    if Command::new("prlimit").arg("--version").output().is_err() {
+        return annulus_testkit::skip_or_fail("prlimit");
+    }
+    // The address space has room for the stacks of some of the runtime's threads, or not even for the log's.
+    for stack in [64_u64 << 20, 8 << 30] {
+        let mut command = Command::new("prlimit");
+        command.arg(format!("--as={}", 4_u64 << 30)).arg(env!("CARGO_BIN_EXE_annulus"));
+        let builder = AgentBuilder::new(command).config("node: { id: n1 }\nkv: { store: inmemory }");
+        let mut agent = builder.env("RUST_MIN_STACK", stack.to_string()).env("TOKIO_WORKER_THREADS", "100").spawn();
+        assert_eq!(agent.ends_with(), Some(1), "{}", agent.log());
+        assert!(agent.log().starts_with("annulus: cannot start a thread: "), "{}", agent.log());
+    }
 }
 
 #[tokio::test]
