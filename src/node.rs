@@ -350,10 +350,11 @@ impl Node {
 
     /// Checks whether the node is ready to receive work.
     ///
-    /// A node is ready when its instance is ready in every joined ring, it is not still looking for its first seed, it
-    /// has caught up on the values in gossip, it is not waiting for a restore, and no problem blocks readiness. An
-    /// instance must have been ACTIVE for `min_ready_duration` (15 s by default). A node is never ready after a call to
-    /// [`Node::leave`] or [`Node::stop`], or after it has failed.
+    /// A node is ready when it has read each of its rings and partition rings once, its instance is ready in every
+    /// joined ring, it is not still looking for its first seed, it has caught up on the values in gossip, it is not
+    /// waiting for a restore, and no problem blocks readiness. An instance must have been ACTIVE for
+    /// `min_ready_duration` (15 s by default). A node is never ready after a call to [`Node::leave`] or [`Node::stop`],
+    /// or after it has failed.
     ///
     /// With replicated rows, an instance is ready only when it has its rows, and a gateway when it knows their layout.
     /// Before the founding, both are ready once every instance has reported that it has no layout.

@@ -16,6 +16,7 @@ mod partition_owners;
 mod partition_vectors;
 mod past_faults;
 mod range_changes;
+mod readers;
 mod restarts;
 mod routing;
 mod vectors;

@@ -91,7 +91,7 @@ macro_rules! routes {
 pub static ROUTES: &[Route] = routes! {
     "/" "overview page, or this route index as JSON" { GET index }
     "/live" "liveness: the node has not failed and does not hang" { GET health::live } probe
-    "/ready" "readiness: every joined ring is ready and the node is not leaving" { GET health::ready } probe
+    "/ready" "readiness: every ring is read and ready, and the node is not leaving" { GET health::ready } probe
     "/api/v1/verdict" "healthy, degraded or failing, with the cause and its effect" { GET health::verdict }
     "/api/v1/problems" "this node's current problems" { GET health::problems }
     "/explain" "page of problem codes and alerts; JSON as /api/v1/explain" { GET pages::explain::list }

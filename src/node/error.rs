@@ -23,7 +23,7 @@ pub enum NotReady {
     /// The node is shutting down after a call to `leave` or `stop`.
     #[error("leaving: the node is shutting down and should receive no more work")]
     Leaving,
-    /// The node's own instance is not ready to serve in a ring.
+    /// The node has not read a ring yet, or its own instance is not ready to serve in it.
     #[error("ring {ring}: {reason}")]
     Ring {
         /// The ring's name.

@@ -25,6 +25,7 @@ pub(super) fn missing(system: &System) -> Vec<NotReady> {
         let not_ready = |reason| NotReady::Ring { ring: ring.config.name.clone(), reason };
         ring.rows.why_not_ready().into_iter().map(not_ready)
     }));
+    let rings = unread_rings(system).chain(rings);
     let joining = system.is_joining().then_some(NotReady::Joining);
     let scopes = system.primary_catch_up().filter(|_| joining.is_none()).map(CatchUp::scopes).unwrap_or_default();
     let progress = scopes.into_iter().filter(|scope| scope.blocks_readiness).filter_map(|scope| scope.progress);
@@ -33,6 +34,19 @@ pub(super) fn missing(system: &System) -> Vec<NotReady> {
         system.events.current_problems().into_iter().filter(|problem| problem.severity == Severity::NotReady);
     let waits = rings.chain(joining).chain(awaiting_name(system)).chain(catching_up).chain(restoring(system));
     waits.chain(problems.map(NotReady::Problem)).collect()
+}
+
+/// Returns a reason for each ring that the node has never read. A joined ring is left out, because its instance is
+/// ready only when the ring shows it.
+fn unread_rings(system: &System) -> impl Iterator<Item = NotReady> {
+    let rings = system.rings.iter().filter(|ring| ring.heartbeat.is_none()).map(|ring| &ring.shared);
+    let rings = rings.filter(|ring| !ring.is_read.load(Ordering::Acquire)).map(|ring| &ring.name);
+    let partitioned = system.partition_rings.iter().map(|ring| &ring.shared);
+    let partitioned = partitioned.filter(|ring| !ring.is_read.load(Ordering::Acquire)).map(|ring| &ring.name);
+    rings.chain(partitioned).map(|name| NotReady::Ring {
+        ring: name.clone(),
+        reason: "this node has not read the ring from its store yet".to_owned(),
+    })
 }
 
 /// Returns a reason if the node reads gossip, but its peers do not accept it yet.

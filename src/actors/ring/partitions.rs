@@ -102,6 +102,7 @@ impl PartitionRing {
                 let shared = &this.shared;
                 let partitions = ring.desc().live().count();
                 shared.ring.swap(Arc::new(ring));
+                shared.is_read.store(true, Ordering::Release);
                 shared.published.send_modify(|count| *count += 1);
                 shared.events.publish(NodeEvent::PartitionRingChanged { ring: shared.name.clone(), partitions });
                 this.report();
@@ -233,6 +234,7 @@ impl StreamHandler<KeyChange> for PartitionRing {
         other_name::report(&shared.events, "partition_rings", &shared.name, &shared.key, refusal.as_ref());
         let ring = if refusal.is_some() { PartitionRingDesc::default() } else { ring };
         if ring == *shared.ring.load().desc() {
+            shared.is_read.store(true, Ordering::Release);
             self.report();
             self.reconcile(ctx);
         } else {

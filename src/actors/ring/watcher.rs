@@ -12,6 +12,7 @@ pub(crate) mod verdict;
 pub(crate) mod write_check;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use actix::{
@@ -58,6 +59,8 @@ pub(crate) struct RingWatcher {
     verdict: VerdictReports,
     /// While the store is unreachable: the diagnostic read, or the timer for the next one.
     diagnosis: Option<SpawnHandle>,
+    /// Whether the store has delivered the ring since this actor started.
+    has_read: bool,
 }
 
 impl RingWatcher {
@@ -71,6 +74,7 @@ impl RingWatcher {
             reports: RingReports::default(),
             verdict: VerdictReports::default(),
             diagnosis: None,
+            has_read: false,
         }
     }
 
@@ -162,6 +166,7 @@ impl RingWatcher {
     fn install_snapshot(&mut self, next: Snapshot, now: Now, ctx: &mut Context<Self>) {
         let next = Arc::new(next);
         let before = self.shared.snapshot.swap(next.clone());
+        self.shared.is_read.fetch_or(self.has_read, Ordering::Release);
         self.shared.published.send_modify(|count| *count += 1);
         if matches!(self.shared.source, RingSource::Store(_)) {
             self.dates.observe(next.desc(), now);
@@ -243,6 +248,7 @@ impl Supervised for RingWatcher {
     fn restarting(&mut self, _: &mut Self::Context) {
         self.timer = None;
         self.diagnosis = None;
+        self.has_read = false;
         self.dates = ClockSkewDetector::new(&self.shared);
     }
 }
@@ -283,6 +289,7 @@ impl StreamHandler<KeyChange> for RingWatcher {
             heartbeat.do_send(RingObserved(desc.clone()));
         }
         let desc = if self.refuses(&desc, now) { Desc::default() } else { desc };
+        self.has_read |= change.fresh;
         self.publish(&desc, ctx);
     }
 

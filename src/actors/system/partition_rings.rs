@@ -1,6 +1,6 @@
 //! Starts a node's partition rings and their actors.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use actix::Addr;
@@ -73,6 +73,7 @@ pub(super) fn start_partition_ring(
         store: store.used_by(format!("{}-lifecycler", ring.name)),
         ring: Published::new(PartitionRing::new(&PartitionRingDesc::default())),
         published: watch::Sender::new(0),
+        is_read: AtomicBool::new(false),
         events: events.clone(),
         instances: instances.map(|entry| entry.shared.snapshot.clone()),
         monitor: PartitionMonitor::new(grace, ring.min_partition_owners_duration, ring.delete_inactive_partition_after),

@@ -1,6 +1,6 @@
 //! State that survives restarts of a partition ring actor, and edits of the ring.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -46,6 +46,8 @@ pub(crate) struct PartitionRingShared {
     pub(crate) ring: Published<PartitionRing>,
     /// Incremented on each publication, so that tasks can wait for the next one.
     pub(crate) published: watch::Sender<u64>,
+    /// Whether the published ring comes from a read of the store. Until then it is empty.
+    pub(crate) is_read: AtomicBool,
     pub(crate) events: EventHub,
     /// The ring whose instances own the partitions, if the node has one.
     pub(crate) instances: Option<Arc<Published<Snapshot>>>,

@@ -1,6 +1,7 @@
 //! State that survives restarts of a ring watcher: the snapshot used by lookups, and the health clock.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use actix::Recipient;
@@ -54,6 +55,8 @@ pub(crate) struct RingShared {
     pub(crate) snapshot: Arc<Published<Snapshot>>,
     /// Incremented on each publication, so that tasks can wait for the next snapshot.
     pub(crate) published: watch::Sender<u64>,
+    /// Whether the snapshot comes from a read of the store. Until then it is empty.
+    pub(crate) is_read: AtomicBool,
     pub(crate) events: EventHub,
     health_clock: Mutex<HealthClock>,
     pub(super) monitor: Mutex<HealthMonitor>,
@@ -139,6 +142,7 @@ impl RingShared {
             source,
             snapshot: Arc::new(Published::new(snapshot)),
             published: watch::Sender::new(0),
+            is_read: AtomicBool::new(false),
             events,
             health_clock: Mutex::new(health_clock),
             monitor: Mutex::new(monitor),
