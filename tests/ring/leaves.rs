@@ -88,6 +88,38 @@ fn leaves_are_clean_after_a_crash_and_when_all_nodes_stop() {
     leave_cleanly(&mut cluster, &[0]);
 }
 
+fn cluster_with_random_names(size: usize) -> Cluster {
+    let builder = Cluster::builder(size).configure(|_, config| {
+        config.rings[0].num_tokens = 4;
+        config.memberlist.randomize_node_name = true;
+    });
+    builder.start()
+}
+
+#[test]
+fn a_crashed_member_does_not_count_after_its_successor_has_left() {
+    for (size, downtime) in [(3, 1), (3, 45), (2, 3)] {
+        let mut cluster = cluster_with_random_names(size);
+        cluster.kill(size - 1);
+        cluster.advance(downtime * SECOND);
+        cluster.restart(size - 1);
+        cluster.advance(SECOND);
+        (0..size).rev().for_each(|number| leave_cleanly(&mut cluster, &[number]));
+    }
+}
+
+#[test]
+fn a_member_behind_a_cut_counts_although_its_predecessor_has_left() {
+    let mut cluster = cluster_with_random_names(2);
+    leave_cleanly(&mut cluster, &[1]);
+    cluster.restart(1);
+    cluster.complete();
+    cluster.cut(&[0], &[1]);
+    cluster.advance(20 * SECOND);
+    let report = cluster.leave(0).concat();
+    assert!(report.contains("only 0 of 1 members responded"), "{report}");
+}
+
 #[test]
 fn a_central_store_confirms_a_leave_behind_a_cut() {
     let mut cluster = Cluster::builder(3).backend("central", MemoryBackend::default()).start();

@@ -427,15 +427,22 @@ impl Swim {
         let gone = match change {
             None => return,
             Some(MemberChange::New(name)) => {
+                self.leave_check.member_recovered(&name);
                 self.rejoin.member_recovered(&name);
                 return self.catch_up.schedule_push_pull(now, shared);
             }
-            Some(MemberChange::Renewed(name)) => return self.rejoin.member_recovered(&name),
+            Some(MemberChange::Renewed(name)) => {
+                self.leave_check.member_recovered(&name);
+                return self.rejoin.member_recovered(&name);
+            }
             Some(MemberChange::Failed(member)) => {
                 self.rejoin.member_failed(now, &member);
                 member
             }
-            Some(MemberChange::Left(member)) => member,
+            Some(MemberChange::Left(member)) => {
+                self.leave_check.member_left(&member, shared);
+                member
+            }
         };
         self.probing.forget(&gone.name);
         if !shared.is_self(&gone.name) && !shared.has_live_peers() {

@@ -9,7 +9,8 @@
 //! that stop together do not wait for each other.
 //!
 //! A dead member may be running on the other side of a partition. It therefore counts as staying for a heartbeat
-//! timeout, and for as long as its instance is in a ring. It does not count once its instance has been removed.
+//! timeout, and for as long as its instance is in a ring. It does not count once its instance has been removed, or
+//! once another member has taken its address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -76,9 +77,14 @@ fn names(all: &[NodeName]) -> String {
     list_names(all.iter().map(NodeName::as_str), all.len(), MAX_NAMED)
 }
 
-/// The check in progress, if any.
+/// See the [module](self).
 #[derive(Debug, Default)]
-pub(crate) struct LeaveCheck(Option<Box<Check>>);
+pub(crate) struct LeaveCheck {
+    /// The check in progress, if any.
+    check: Option<Box<Check>>,
+    /// The members that were suspect or dead when another member left from their address.
+    replaced: BTreeSet<NodeName>,
+}
 
 #[derive(Debug)]
 struct Check {
@@ -97,6 +103,20 @@ struct Check {
 }
 
 impl LeaveCheck {
+    /// Records the predecessors of a member that has left. The table does not show which one had the address last.
+    pub(crate) fn member_left(&mut self, leaver: &Member, shared: &Shared) {
+        let is_replaced = |member: &&Arc<Member>| {
+            matches!(member.state, MemberState::Suspect | MemberState::Dead)
+                && (member.has_address(leaver.addr, leaver.port) || self.replaced.contains(&member.name))
+        };
+        self.replaced = shared.members.with_former().filter(is_replaced).map(|member| member.name.clone()).collect();
+    }
+
+    /// Counts a member again that has announced itself.
+    pub(crate) fn member_recovered(&mut self, name: &NodeName) {
+        self.replaced.remove(name);
+    }
+
     /// Starts the check. The first pings go only to live members, which is enough in a healthy cluster.
     pub(crate) fn begin(&mut self, now: Instant, terms: LeaveTerms, shared: &mut Shared) {
         let mut check = Check {
@@ -108,18 +128,18 @@ impl LeaveCheck {
             recipient: None,
             informed: BTreeSet::new(),
         };
-        for member in check.staying(shared).iter().filter(|member| member.is_live()) {
+        for member in check.staying(&self.replaced, shared).iter().filter(|member| member.is_live()) {
             check.send_ping(member, shared);
         }
         notify_other_leavers(now, shared);
         check.schedule_round(now, shared);
-        self.0 = Some(Box::new(check));
+        self.check = Some(Box::new(check));
     }
 
     /// Handles [`Timer::LeaveCheck`] by pinging the silent members, also over streams in case packets are blocked.
     pub(crate) fn due(&mut self, now: Instant, shared: &mut Shared) {
-        let Some(check) = self.0.as_mut().filter(|check| now < check.terms.deadline) else { return };
-        let mut silent = check.staying(shared);
+        let Some(check) = self.check.as_mut().filter(|check| now < check.terms.deadline) else { return };
+        let mut silent = check.staying(&self.replaced, shared);
         silent.retain(|member| !check.reached.contains(&member.name));
         for member in &silent {
             check.send_ping(member, shared);
@@ -136,26 +156,26 @@ impl LeaveCheck {
 
     /// Handles an ack from a packet or a stream.
     pub(crate) fn ack(&mut self, seq_no: u32) {
-        let Some(check) = &mut self.0 else { return };
+        let Some(check) = &mut self.check else { return };
         let sender = check.pings.iter().find(|(_, sent)| **sent == seq_no);
         check.reached.extend(sender.map(|(name, _)| name.clone()));
     }
 
     /// Handles the end of a push/pull that [`advance`](Self::advance) requested.
     pub(crate) fn delivery_ended(&mut self, to: SocketAddr, has_succeeded: bool) {
-        let Some(check) = &mut self.0 else { return };
+        let Some(check) = &mut self.check else { return };
         check.informed.extend(check.deliveries.remove(&to).filter(|_| has_succeeded));
     }
 
     /// Ends the check if its result is known. Otherwise returns the member for a push/pull, if one is due.
     pub(crate) fn advance(&mut self, now: Instant, shared: &mut Shared) -> Option<Destination> {
-        let check = self.0.as_mut()?;
-        let staying = check.staying(shared);
+        let check = self.check.as_mut()?;
+        let staying = check.staying(&self.replaced, shared);
         let result = if staying.is_empty() { check.result_as_last(shared) } else { check.result(&staying) };
         if result.is_err() && !staying.is_empty() && now < check.terms.deadline {
             return check.next_delivery(&staying, shared);
         }
-        self.0 = None;
+        self.check = None;
         notify_other_leavers(now, shared);
         shared.effects.push(Output::LeaveChecked(result));
         None
@@ -164,10 +184,11 @@ impl LeaveCheck {
 
 impl Check {
     /// Returns the members that may still be running after this node has stopped.
-    fn staying(&self, shared: &Shared) -> Vec<Arc<Member>> {
+    fn staying(&self, replaced: &BTreeSet<NodeName>, shared: &Shared) -> Vec<Arc<Member>> {
         let running = shared.members.iter().filter(|member| member.is_live() || shared.is_self(&member.name));
         let addresses_in_use: BTreeSet<_> = running.map(|member| member.socket_addr()).collect();
         let may_stay = |member: &&Arc<Member>| match member.state {
+            MemberState::Suspect | MemberState::Dead if replaced.contains(&member.name) => false,
             MemberState::Alive | MemberState::Suspect => true,
             MemberState::Left => false,
             MemberState::Dead if addresses_in_use.contains(&member.socket_addr()) => false,
