@@ -121,6 +121,19 @@ fn a_member_behind_a_cut_counts_although_its_predecessor_has_left() {
 }
 
 #[test]
+fn a_dead_observer_delays_no_leave() {
+    let builder = Cluster::builder(3).configure(|number, config| {
+        config.node.observer = number == 2;
+        config.rings[0].join = number != 2;
+    });
+    let mut cluster = builder.start();
+    cluster.kill(2);
+    cluster.advance(10 * SECOND);
+    leave_cleanly(&mut cluster, &[1]);
+    leave_cleanly(&mut cluster, &[0]);
+}
+
+#[test]
 fn a_central_store_confirms_a_leave_behind_a_cut() {
     let mut cluster = Cluster::builder(3).backend("central", MemoryBackend::default()).start();
     cluster.cut(&[2], &[0, 1]);

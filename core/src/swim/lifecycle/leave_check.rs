@@ -10,7 +10,7 @@
 //!
 //! A dead member may be running on the other side of a partition. It therefore counts as staying for a heartbeat
 //! timeout, and for as long as its instance is in a ring. It does not count once its instance has been removed, or
-//! once another member has taken its address.
+//! once another member has taken its address. A dead observer never counts, because it has no instance and no values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -191,6 +191,7 @@ impl Check {
             MemberState::Suspect | MemberState::Dead if replaced.contains(&member.name) => false,
             MemberState::Alive | MemberState::Suspect => true,
             MemberState::Left => false,
+            MemberState::Dead if member.is_observer() => false,
             MemberState::Dead if addresses_in_use.contains(&member.socket_addr()) => false,
             MemberState::Dead if self.terms.registered.contains(&member.name) => true,
             MemberState::Dead => self.is_recent(member) && !self.terms.removed.contains(&member.name),
@@ -224,6 +225,7 @@ impl Check {
         let without_member = registered.iter().filter(|id| shared.members.last_state(id).is_none());
         let without_member: Vec<_> = without_member.cloned().collect();
         let leavers = shared.members.with_former().filter(|one| one.state == MemberState::Left && self.is_recent(one));
+        let leavers = leavers.filter(|one| !one.is_observer());
         let has_no_instance =
             |name: &&NodeName| !shared.is_self(name) && !registered.contains(*name) && !removed.contains(*name);
         if without_member.len() > leavers.map(|member| &member.name).filter(has_no_instance).count() {
