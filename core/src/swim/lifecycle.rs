@@ -6,5 +6,6 @@ pub(super) mod fast_rejoin;
 pub(super) mod join;
 pub(super) mod leave;
 pub(super) mod leave_check;
+mod leave_notices;
 pub(super) mod rejoin;
 pub(super) mod restart;

@@ -78,6 +78,8 @@ pub(super) enum Purpose {
     PathCheck(u64),
     /// To deliver this node's leave and its last changes.
     Leave,
+    /// To deliver the leaves that packets may have missed.
+    LeaveNotice,
 }
 
 impl Purpose {
@@ -188,6 +190,12 @@ impl PushPulls {
     pub(super) fn begin(&mut self, now: Instant, to: Destination, purpose: Purpose, shared: &mut Shared) {
         let exchange = self.open(now, to, purpose, shared);
         request_user_state(exchange, purpose.is_join(), Support::at(to.addr, shared), shared);
+    }
+
+    /// Starts a push/pull without the application's state. The peer must run Annulus.
+    pub(super) fn begin_members_only(&mut self, now: Instant, to: Destination, purpose: Purpose, shared: &mut Shared) {
+        let exchange = self.open(now, to, purpose, shared);
+        self.user_state(exchange, COMPACT_PLACEHOLDER, shared);
     }
 
     /// Starts a push/pull with a failed member by pinging it. A process with another name or tag closes that stream.

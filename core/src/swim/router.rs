@@ -62,6 +62,9 @@ impl Swim {
         if self.shared.is_leaving {
             let recipient = self.leave_check.advance(now, &mut self.shared);
             self.contact(now, recipient, Purpose::Leave);
+            for to in self.leave_check.finish(now, &mut self.shared) {
+                self.push_pulls.begin_members_only(now, to, Purpose::LeaveNotice, &mut self.shared);
+            }
         }
     }
 
@@ -476,6 +479,7 @@ impl Swim {
             }
             StreamMessage::Ping(ping) => {
                 self.reachability.pinged(&ping, &self.shared);
+                self.leave_check.pinged_over_stream(now);
                 self.responder.stream_ping(&ping, &label, &mut self.shared)
             }
             StreamMessage::User(bytes) if is_about_announcements(&bytes) => self.on_fetch_request(&label, bytes),
@@ -513,7 +517,7 @@ impl Swim {
             }
             match successor_tag(ack) {
                 Some(tag) => self.on_successor_ack(now, ack.seq_no, tag),
-                None => self.leave_check.ack(ack.seq_no),
+                None => self.leave_check.stream_ack(ack.seq_no),
             }
         }
         let is_ack = matches!(result, Ok(Some(StreamMessage::Ack(_))));
@@ -667,6 +671,7 @@ impl Swim {
             }
             Purpose::CatchUp if has_failed => self.catch_up.schedule_push_pull(now, &mut self.shared),
             Purpose::Leave => self.leave_check.delivery_ended(to.addr, contact == Contact::Answered),
+            Purpose::LeaveNotice => self.leave_check.notice_ended(to.addr),
             Purpose::CatchUp | Purpose::Periodic | Purpose::Repair | Purpose::Rejoin | Purpose::PathCheck(_) => {}
         }
     }

@@ -67,7 +67,12 @@ impl CatchUp {
         let other_joins = match purpose {
             Purpose::Join(_) => self.joins,
             Purpose::CatchUp => self.joins.saturating_sub(1),
-            Purpose::Periodic | Purpose::Repair | Purpose::Rejoin | Purpose::PathCheck(_) | Purpose::Leave => {
+            Purpose::Periodic
+            | Purpose::Repair
+            | Purpose::Rejoin
+            | Purpose::PathCheck(_)
+            | Purpose::Leave
+            | Purpose::LeaveNotice => {
                 return true;
             }
         };

@@ -6,7 +6,7 @@
 //! * At least half of the members that stay answer a ping. Otherwise that one member may be cut off too.
 //!
 //! Both are part of memberlist's protocol, so every member responds. Each ping carries the leave message, so that nodes
-//! that stop together do not wait for each other.
+//! that stop together do not wait for each other. If packets are being lost, [notices](super::leave_notices) repeat it.
 //!
 //! A dead member may be running on the other side of a partition. It therefore counts as staying for a heartbeat
 //! timeout, and for as long as its instance is in a ring. It does not count once its instance has been removed, or
@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use rand::seq::{IndexedRandom, IteratorRandom};
 
+use super::leave_notices::Notices;
 use crate::swim::api::Output;
 use crate::swim::members::destination::Destination;
 use crate::swim::members::member::Member;
@@ -84,6 +85,8 @@ pub(crate) struct LeaveCheck {
     check: Option<Box<Check>>,
     /// The members that were suspect or dead when another member left from their address.
     replaced: BTreeSet<NodeName>,
+    /// When this node last received a ping over a stream, or fell back to one in its check.
+    stream_ping_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -100,6 +103,17 @@ struct Check {
     recipient: Option<NodeName>,
     /// The members that have completed a push/pull.
     informed: BTreeSet<NodeName>,
+    /// The members that have answered a ping in a packet, and therefore have the leave message.
+    reached_by_packet: BTreeSet<NodeName>,
+    /// Set once the result is known.
+    conclusion: Option<Conclusion>,
+}
+
+#[derive(Debug)]
+struct Conclusion {
+    result: Result<(), UnconfirmedLeave>,
+    /// The result is reported after these.
+    notices: Notices,
 }
 
 impl LeaveCheck {
@@ -127,6 +141,8 @@ impl LeaveCheck {
             deliveries: BTreeMap::new(),
             recipient: None,
             informed: BTreeSet::new(),
+            reached_by_packet: BTreeSet::new(),
+            conclusion: None,
         };
         for member in check.staying(&self.replaced, shared).iter().filter(|member| member.is_live()) {
             check.send_ping(member, shared);
@@ -138,7 +154,8 @@ impl LeaveCheck {
 
     /// Handles [`Timer::LeaveCheck`] by pinging the silent members, also over streams in case packets are blocked.
     pub(crate) fn due(&mut self, now: Instant, shared: &mut Shared) {
-        let Some(check) = self.check.as_mut().filter(|check| now < check.terms.deadline) else { return };
+        let is_open = |check: &&mut Box<Check>| now < check.terms.deadline && check.conclusion.is_none();
+        let Some(check) = self.check.as_mut().filter(is_open) else { return };
         let mut silent = check.staying(&self.replaced, shared);
         silent.retain(|member| !check.reached.contains(&member.name));
         for member in &silent {
@@ -149,16 +166,28 @@ impl LeaveCheck {
         for member in silent.sample(&mut shared.effects.rng, streams) {
             let seq_no = check.seq_no(member, shared);
             shared.stream_ping(member, seq_no, timeout);
+            self.stream_ping_at = Some(now);
         }
         check.recipient = None;
         check.schedule_round(now, shared);
     }
 
-    /// Handles an ack from a packet or a stream.
+    /// Handles a ping over a stream, which shows that the sender's packets got no response.
+    pub(crate) const fn pinged_over_stream(&mut self, now: Instant) {
+        self.stream_ping_at = Some(now);
+    }
+
+    /// Handles an ack from a packet.
     pub(crate) fn ack(&mut self, seq_no: u32) {
         let Some(check) = &mut self.check else { return };
-        let sender = check.pings.iter().find(|(_, sent)| **sent == seq_no);
-        check.reached.extend(sender.map(|(name, _)| name.clone()));
+        check.reached.extend(check.target_of(seq_no));
+        check.reached_by_packet.extend(check.target_of(seq_no));
+    }
+
+    /// Handles an ack from a stream.
+    pub(crate) fn stream_ack(&mut self, seq_no: u32) {
+        let Some(check) = &mut self.check else { return };
+        check.reached.extend(check.target_of(seq_no));
     }
 
     /// Handles the end of a push/pull that [`advance`](Self::advance) requested.
@@ -167,18 +196,52 @@ impl LeaveCheck {
         check.informed.extend(check.deliveries.remove(&to).filter(|_| has_succeeded));
     }
 
-    /// Ends the check if its result is known. Otherwise returns the member for a push/pull, if one is due.
+    /// Handles the end of a notice that [`finish`](Self::finish) requested.
+    pub(crate) fn notice_ended(&mut self, to: SocketAddr) {
+        if let Some(conclusion) = self.check.as_mut().and_then(|check| check.conclusion.as_mut()) {
+            conclusion.notices.ended(to);
+        }
+    }
+
+    /// Concludes the check if its result is known. Otherwise returns the member for a push/pull, if one is due.
     pub(crate) fn advance(&mut self, now: Instant, shared: &mut Shared) -> Option<Destination> {
-        let check = self.check.as_mut()?;
+        let check = self.check.as_mut().filter(|check| check.conclusion.is_none())?;
         let staying = check.staying(&self.replaced, shared);
         let result = if staying.is_empty() { check.result_as_last(shared) } else { check.result(&staying) };
         if result.is_err() && !staying.is_empty() && now < check.terms.deadline {
             return check.next_delivery(&staying, shared);
         }
+
+        let last_loss = self.stream_ping_at.max(shared.ack_missed_at);
+        let loses_packets = last_loss.is_some_and(|at| now.saturating_duration_since(at) < shared.config.leave_timeout);
+        let mut ends = now;
+        if loses_packets && !shared.config.disable_tcp_pings {
+            ends = check.terms.deadline.min(now + 2 * interval(shared));
+            shared.effects.timers.schedule(ends, Timer::LeaveCheck);
+        }
+        check.conclusion = Some(Conclusion { result, notices: Notices::until(ends) });
+        None
+    }
+
+    /// Returns the members for the next notices of a concluded check. Reports the result after the last one.
+    pub(crate) fn finish(&mut self, now: Instant, shared: &mut Shared) -> Vec<Destination> {
+        let Some(Check { reached, reached_by_packet, informed, conclusion: Some(conclusion), .. }) =
+            self.check.as_deref_mut()
+        else {
+            return Vec::new();
+        };
+        let live = shared.members.iter().filter(|member| member.is_live() && reached.contains(&member.name));
+        let may_lack_leave =
+            |member: &&Arc<Member>| !reached_by_packet.contains(&member.name) && !informed.contains(&member.name);
+        let members = other_leavers(now, shared).chain(live).filter(may_lack_leave);
+        if let Some(recipients) = conclusion.notices.next(now, members) {
+            return recipients;
+        }
+        let result = conclusion.result.clone();
         self.check = None;
         notify_other_leavers(now, shared);
         shared.effects.push(Output::LeaveChecked(result));
-        None
+        Vec::new()
     }
 }
 
@@ -204,10 +267,6 @@ impl Check {
         self.begun.saturating_duration_since(member.since) < self.terms.heartbeat_timeout
     }
 
-    fn is_delivered(&self, staying: &[Arc<Member>]) -> bool {
-        staying.iter().any(|member| self.informed.contains(&member.name))
-    }
-
     fn result(&self, staying: &[Arc<Member>]) -> Result<(), UnconfirmedLeave> {
         let names = staying.iter().map(|member| &member.name);
         let silent: Vec<_> = names.filter(|name| !self.reached.contains(*name)).cloned().collect();
@@ -215,7 +274,8 @@ impl Check {
         if reached < silent.len() {
             return Err(UnconfirmedLeave::TooFewReached { reached, silent });
         }
-        if self.is_delivered(staying) { Ok(()) } else { Err(UnconfirmedLeave::NotDelivered) }
+        let is_delivered = staying.iter().any(|member| self.informed.contains(&member.name));
+        if is_delivered { Ok(()) } else { Err(UnconfirmedLeave::NotDelivered) }
     }
 
     /// Returns the result if no known member stays. An instance without a member may then run behind a partition that
@@ -234,10 +294,11 @@ impl Check {
         Ok(())
     }
 
-    /// Picks a member for a push/pull. A round starts only one, unless its recipient leaves too.
+    /// Picks a member for a push/pull. A round starts only one, unless its recipient leaves too. Every round needs one,
+    /// because the response may show that silent members have left.
     fn next_delivery(&mut self, staying: &[Arc<Member>], shared: &mut Shared) -> Option<Destination> {
         let has_recipient = staying.iter().any(|member| self.recipient.as_ref() == Some(&member.name));
-        if has_recipient || self.is_delivered(staying) || self.deliveries.len() >= MAX_DELIVERIES {
+        if has_recipient || self.deliveries.len() >= MAX_DELIVERIES {
             return None;
         }
         let is_idle = |member: &Member| member.socket_addr().is_some_and(|to| !self.deliveries.contains_key(&to));
@@ -247,6 +308,11 @@ impl Check {
         self.recipient = Some(member.name.clone());
         self.deliveries.insert(to.addr, member.name.clone());
         Some(to)
+    }
+
+    /// Returns the member whose pings have this sequence number.
+    fn target_of(&self, seq_no: u32) -> Option<NodeName> {
+        self.pings.iter().find(|(_, sent)| **sent == seq_no).map(|(name, _)| name.clone())
     }
 
     fn seq_no(&mut self, member: &Member, shared: &mut Shared) -> u32 {
@@ -271,15 +337,19 @@ fn interval(shared: &Shared) -> Duration {
     shared.config.probe_timeout.max(MIN_INTERVAL)
 }
 
-/// Sends the leave message to the members that may still be checking their own leave. They get no gossip.
-fn notify_other_leavers(now: Instant, shared: &mut Shared) {
-    let Some(leave_message) = shared.leave_message().map(Message::Dead) else { return };
-    let is_leaving = |member: &&Arc<Member>| {
+/// Returns the members that may still be checking their own leave. They get no gossip.
+fn other_leavers(now: Instant, shared: &Shared) -> impl Iterator<Item = &Arc<Member>> {
+    shared.members.iter().filter(move |member| {
         member.state == MemberState::Left
             && !shared.is_self(&member.name)
             && now.saturating_duration_since(member.since) < shared.config.leave_timeout
-    };
-    let leavers: Vec<_> = shared.members.iter().filter(is_leaving).filter_map(|one| one.destination()).collect();
+    })
+}
+
+/// Sends the leave message to the other leavers, in packets.
+fn notify_other_leavers(now: Instant, shared: &mut Shared) {
+    let Some(leave_message) = shared.leave_message().map(Message::Dead) else { return };
+    let leavers: Vec<_> = other_leavers(now, shared).filter_map(|one| one.destination()).collect();
     for to in leavers {
         shared.send(to, &leave_message);
     }
