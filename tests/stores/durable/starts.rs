@@ -1,6 +1,6 @@
 //! A node loads what it once accepted, and a restart of a seed loses nothing.
 
-use annulus::config::ByteSize;
+use annulus::config::{ByteSize, ReadyWithoutSeeds};
 
 use super::*;
 
@@ -58,6 +58,68 @@ fn a_seed_that_restarts_alone_has_the_values_again_within_two_seconds() {
     fleet.cluster.restart(0);
     fleet.advance(2 * SECOND);
     fleet.assert_entries(FILLED);
+}
+
+fn ready_alone(config: &mut Config) {
+    config.memberlist.ready_without_seeds = ReadyWithoutSeeds::Always;
+    config.rings.clear();
+}
+
+/// Returns whether node 0, which has started alone, stays ready while it meets its peers.
+fn stays_ready(fleet: &Fleet) -> bool {
+    let is_ready = || fleet.run(async { fleet.node(0).ready().is_ok() });
+    assert!(is_ready());
+    fleet.delay(&[0], &[1, 2], SECOND / 50);
+    (0..1000).all(|_| {
+        fleet.advance(SECOND / 50);
+        is_ready()
+    })
+}
+
+#[test]
+fn a_node_that_started_alone_stays_ready_beside_a_disk_with_more_keys_only_if_its_own_was_the_last() {
+    for is_last in [true, false] {
+        let mut fleet = Fleet::with(3, |_, config| ready_alone(config));
+        fleet.fill();
+        fleet.cut(&[2], &[0, 1]);
+        fleet.add(2, "zone", "only here");
+        fleet.confirm(2, "zone", 1).unwrap();
+        fleet.kill(&[2]);
+        fleet.heal();
+        fleet.advance(MINUTE);
+        if is_last {
+            fleet.cluster.leave(1);
+            fleet.advance(5 * SECOND);
+        } else {
+            fleet.kill(&[1]);
+        }
+        fleet.kill(&[0]);
+        fleet.start(&[0]);
+
+        fleet.cluster.restart(2);
+        assert_eq!(stays_ready(&fleet), is_last);
+        fleet.advance(5 * SECOND);
+        fleet.assert_entries(&["kept", "removed", "deleted", "only here"]);
+    }
+}
+
+#[test]
+fn the_only_disk_catches_up_from_a_member_that_ran_on_without_it() {
+    let mut fleet = Fleet::with(2, |number, config| {
+        ready_alone(config);
+        config.memberlist.durable = number == 0;
+    });
+    fleet.fill();
+    fleet.kill(&[0]);
+    fleet.advance(MINUTE);
+    fleet.add(1, "zone", "meanwhile");
+    fleet.advance(MINUTE);
+    fleet.cut(&[0], &[1]);
+    fleet.start(&[0]);
+
+    fleet.heal();
+    assert!(!stays_ready(&fleet));
+    fleet.assert_entries(&["kept", "removed", "deleted", "meanwhile"]);
 }
 
 mod slow {

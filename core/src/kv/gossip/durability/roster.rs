@@ -164,6 +164,11 @@ impl Roster {
         self.members.iter().all(|member| member.disk.is_some())
     }
 
+    /// Returns `true` if all other members have left or were dropped, so that only the disk with this id counts.
+    pub(crate) fn has_shrunk_to(&self, disk: u64) -> bool {
+        self.has_met && matches!(&self.members[..], [only] if only.disk == Some(disk))
+    }
+
     pub(crate) fn lists(&self, participant: &Participant) -> bool {
         self.members.iter().any(|member| member.is(participant))
     }

@@ -213,7 +213,8 @@ impl Replica {
         let local = store.summary(&self.local.scope);
         let has_more = (summary.standing() == Standing::Source || report.has_loaded) && summary.keys > local.keys;
         let will_have_more = local.keys == 0 && report.unloaded.as_ref().is_some_and(|disk| disk.time.is_some());
-        if (has_more || will_have_more) && !self.is_offloading {
+        let may_lack_keys = (has_more || will_have_more) && !self.local.is_complete_beside(summary.standing(), &report);
+        if may_lack_keys && !self.is_offloading {
             self.resume_catching_up(now.mono);
         }
 

@@ -7,7 +7,7 @@ use crate::clock::Now;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::lineage::Lineage;
 use crate::kv::gossip::durability::peer_copy::{PeerCopies, by_name};
-use crate::kv::gossip::durability::report::Seat;
+use crate::kv::gossip::durability::report::{Report, Seat, Standing};
 use crate::kv::gossip::durability::roster::{Participant, Roster, Storage, Version};
 use crate::kv::gossip::durability::{Disk, own_node};
 use crate::kv::gossip::state::peers::Peer;
@@ -136,6 +136,19 @@ impl LocalCopy {
     /// nodes, so the disk keeps the last roster that had disks.
     pub(super) fn roster_to_save(&self) -> Option<&Roster> {
         self.roster().filter(|roster| roster.counts_disks()).or(self.saved.record.lineage.roster.as_ref())
+    }
+
+    /// Returns `true` if this node has loaded the only disk that counted, and a peer shows no sign that the fleet ran
+    /// on without it. The peer's further keys, such as deletes that have expired here, then do not hold up operations.
+    pub(crate) fn is_complete_beside(&self, standing: Standing, report: &Report) -> bool {
+        let Some((record, own)) = self.saved.loaded.as_ref().zip(self.lineage.roster_version()) else { return false };
+        let was_last = record.lineage.valid_roster().is_some_and(|roster| roster.has_shrunk_to(record.disk_id()));
+        let on_disk = report.unloaded.as_ref().and_then(|disk| disk.roster);
+        let remote = report.lineage.roster_version().max(on_disk);
+        let is_covered = remote.is_some_and(|remote| remote.founded == own.founded && remote <= own);
+        // Members without disks are in no roster, and may have accepted writes while this node was down.
+        let is_newcomer = standing == Standing::CatchingUp || report.run == Some(self.run);
+        was_last && is_covered && is_newcomer
     }
 
     /// Returns `true` if the unloaded disk was passed on, and enough of the disks that have its changes are alive.
