@@ -9,6 +9,7 @@
 )]
 
 mod resolver;
+mod silent_dns;
 #[cfg(feature = "_tls")]
 mod tls;
 

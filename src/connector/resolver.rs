@@ -12,26 +12,34 @@ use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
 use parking_lot::Mutex;
 use tower_service::Service;
 
+use super::silent_dns::SilentDns;
+
 /// The system's resolver, with a stable order of addresses for pinned hosts. Clones share that order.
 #[derive(Clone, Default)]
-pub(crate) struct Resolver(Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>);
+pub(crate) struct Resolver(Arc<Mutex<BTreeMap<String, PinnedHost>>>);
+
+#[derive(Default)]
+struct PinnedHost {
+    order: Vec<SocketAddr>,
+    dns: SilentDns,
+}
 
 impl Resolver {
     /// Keeps the order of the addresses of `host`, even if DNS shuffles them. All connections then reach one server,
-    /// so a failure can be attributed to it.
+    /// so a failure can be attributed to it. Also detects that DNS does not respond for `host`.
     pub(crate) fn pin(&self, host: &str) {
         self.0.lock().entry(host.to_owned()).or_default();
     }
 
     /// Moves the first address of a pinned host to the end.
     pub(crate) fn rotate(&self, host: &str) {
-        if let Some(order) = self.0.lock().get_mut(host).filter(|order| !order.is_empty()) {
-            order.rotate_left(1);
+        if let Some(pinned) = self.0.lock().get_mut(host).filter(|pinned| !pinned.order.is_empty()) {
+            pinned.order.rotate_left(1);
         }
     }
 
     fn sort(&self, host: &str, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
-        if let Some(order) = self.0.lock().get_mut(host) {
+        if let Some(PinnedHost { order, .. }) = self.0.lock().get_mut(host) {
             addresses.cold_sort_by_key(|address| order.iter().position(|known| known == address).unwrap_or(usize::MAX));
             order.clone_from(&addresses);
         }
@@ -50,9 +58,15 @@ impl Service<Name> for Resolver {
 
     fn call(&mut self, name: Name) -> Self::Future {
         let resolver = self.clone();
+        let host = name.as_str().to_owned();
+        let dns = self.0.lock().get(&host).map(|pinned| pinned.dns.clone());
         Box::pin(async move {
-            let addresses = GaiResolver::new().call(name.clone()).await?;
-            Ok(resolver.sort(name.as_str(), addresses.collect()).into_iter())
+            let lookup = async move { GaiResolver::new().call(name).await.map(Vec::from_iter) };
+            let addresses = match dns {
+                Some(dns) => dns.run(&host, lookup).await?,
+                None => lookup.await?,
+            };
+            Ok(resolver.sort(&host, addresses).into_iter())
         })
     }
 }
