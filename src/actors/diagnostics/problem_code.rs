@@ -603,7 +603,8 @@ problem_codes! {
             cluster needs live seeds to heal.",
     }
     SeedUnresolved = "seed_unresolved" {
-        explanation: "DNS returns no address for a seed. Its last known addresses stay in use.",
+        explanation: "DNS returns no address for a seed, or has not responded for 8 s. The seed's last known \
+            addresses stay in use.",
         remedy: "Check DNS and the name in `memberlist.join_members`.",
     }
     ServerAwaited = "server_awaited" {

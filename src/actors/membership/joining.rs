@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use tracing::Instrument as _;
 
 use super::seed_tracker::JoinPhase;
-use super::seeds::Seeds;
+use super::seeds::{Progress, Seeds};
 use super::shared::{JoinState, MembershipShared};
 use crate::actors::protocol::{JoinOutcome, JoinSeeds, SetSeeds};
 use crate::actors::supervision::ask::ask_once;
@@ -112,7 +112,10 @@ impl Joiner {
         };
         let mut backoff = Backoff::new(QUICK_RETRY, regular);
         loop {
-            self.seeds.resolve().await;
+            let mut lookups = self.seeds.lookups();
+            while let Some(progress) = lookups.next().await {
+                self.record(progress);
+            }
             self.publish_seeds(true).await;
             let pause = if self.seeds.errors().is_empty() {
                 backoff.reset();
@@ -219,7 +222,7 @@ impl Joiner {
                 biased;
                 progress = lookups.next(), if resolving => match progress {
                     Some(progress) => {
-                        batch.extend(self.seeds.record(progress).into_iter().filter(|address| seen.insert(*address)));
+                        batch.extend(self.record(progress).into_iter().filter(|address| seen.insert(*address)));
                         if !batch.is_empty() && batch_due.is_none() {
                             batch_due = Some(Instant::now() + BATCH_DELAY);
                         }
@@ -249,6 +252,17 @@ impl Joiner {
         }
         attempt.problems = [self.seeds.errors(), attempt.problems].concat();
         attempt
+    }
+
+    /// Records one step of a resolution, and returns the addresses that can be contacted as a result.
+    fn record(&mut self, progress: Progress) -> Vec<SocketAddr> {
+        let is_overdue = progress.is_overdue();
+        let addresses = self.seeds.record(progress);
+        if is_overdue {
+            self.shared.seed_tracker.partly_resolved(self.seeds.named());
+            self.shared.report_seeds();
+        }
+        addresses
     }
 
     /// Passes the seeds' addresses to the seed tracker and the membership actor. `complete` is whether all lookups have

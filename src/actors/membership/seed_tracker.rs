@@ -107,6 +107,8 @@ pub(crate) struct SeedName {
     pub(crate) addresses: Vec<SocketAddr>,
     /// The error if the last resolution failed wholly or partly. `addresses` then includes the previous addresses.
     pub(crate) problem: Option<String>,
+    /// Whether a lookup has been overdue since the name last resolved.
+    pub(crate) was_overdue: bool,
     /// Whether the name is a literal address that needs no DNS lookup.
     pub(crate) is_address: bool,
 }
@@ -161,6 +163,19 @@ pub(crate) struct DnsStats {
     pub(crate) failed: u64,
     /// The current number of addresses of each name.
     pub(crate) results: Vec<(String, usize)>,
+}
+
+struct SeedProblem {
+    code: ProblemCode,
+    subject: String,
+    severity: Severity,
+    text: String,
+}
+
+impl SeedProblem {
+    fn warning(code: ProblemCode, seed: &SeedName, text: String) -> Self {
+        Self { code, subject: seed.name.clone(), severity: Severity::Warning, text }
+    }
 }
 
 #[derive(Debug)]
@@ -250,9 +265,11 @@ impl SeedTracker {
         let mut book = self.book();
         let has_peers = others(context).next().is_some();
         book.had_peers |= has_peers;
-        // Nodes that start together need a moment to find each other.
+        // Nodes that start together need a moment to find each other. Silent DNS extends that phase to minutes.
         if book.phase == JoinPhase::Quick || book.names.is_empty() {
-            return;
+            let found = book.names.iter().filter(|name| name.was_overdue).filter_map(unresolved);
+            let found = found.take(MAX_PROBLEMS).collect();
+            return book.replace_problems(found, events);
         }
         let members: HashSet<SocketAddr> = others(context).collect();
         book.follow_members(now, context, &members);
@@ -261,14 +278,7 @@ impl SeedTracker {
         let has_member_seed = seeds.iter().filter_map(|seed| seed.address).any(|address| members.contains(&address));
         let mut found = Vec::new();
         for name in &book.names {
-            if let Some(problem) = &name.problem {
-                found.push((
-                    ProblemCode::SeedUnresolved,
-                    name.name.clone(),
-                    Severity::Warning,
-                    unresolved(name, problem),
-                ));
-            }
+            found.extend(unresolved(name));
             let is_expected = |address: SocketAddr| {
                 name.is_other_family(address, context.own_addr)
                     || may_be_restarting(address, now, context)
@@ -279,7 +289,7 @@ impl SeedTracker {
             let failed: Vec<_> = seeds.iter().filter(|seed| seed.seed == name.name).filter(is_reported).collect();
             if !failed.is_empty() {
                 let text = unreachable(&failed, name.addresses.len());
-                found.push((ProblemCode::SeedUnreachable, name.name.clone(), Severity::Warning, text));
+                found.push(SeedProblem::warning(ProblemCode::SeedUnreachable, name, text));
             }
         }
         found.truncate(MAX_PROBLEMS);
@@ -292,17 +302,10 @@ impl SeedTracker {
             };
             let text = alone(&seeds, book.had_peers, self.readiness, severity);
             unready = (severity == Severity::NotReady).then(|| text.clone());
-            found.push((ProblemCode::Alone, context.own.to_owned(), severity, text));
+            found.push(SeedProblem { code: ProblemCode::Alone, subject: context.own.to_owned(), severity, text });
         }
         self.update_isolation(unready, has_peers);
-        let now: BTreeSet<_> = found.iter().map(|(code, subject, ..)| (*code, subject.clone())).collect();
-        for (code, subject) in book.reported.difference(&now) {
-            events.clear(*code, subject);
-        }
-        for (code, subject, severity, text) in found {
-            events.raise(code, &subject, severity, text);
-        }
-        book.reported = now;
+        book.replace_problems(found, events);
     }
 
     fn update_isolation(&self, unready: Option<String>, has_peers: bool) {
@@ -320,6 +323,18 @@ impl SeedTracker {
 }
 
 impl State {
+    /// Raises the problems in `found`, and clears the others.
+    fn replace_problems(&mut self, found: Vec<SeedProblem>, events: &EventHub) {
+        let current: BTreeSet<_> = found.iter().map(|problem| (problem.code, problem.subject.clone())).collect();
+        for (code, subject) in self.reported.difference(&current) {
+            events.clear(*code, subject);
+        }
+        for SeedProblem { code, subject, severity, text } in found {
+            events.raise(code, &subject, severity, text);
+        }
+        self.reported = current;
+    }
+
     /// Records the seeds that have left, and forgets the leaves and failures of those that are live `members`.
     fn follow_members(&mut self, now: Instant, context: &SeedContext<'_>, members: &HashSet<SocketAddr>) {
         let left = context.members.list.iter().filter(|member| member.state == MemberState::Left);
@@ -464,13 +479,15 @@ fn explain(error: &ContactError, address: SocketAddr, context: &SeedContext<'_>)
     (outcome.as_str(), Some(reason))
 }
 
-fn unresolved(name: &SeedName, problem: &str) -> String {
+fn unresolved(name: &SeedName) -> Option<SeedProblem> {
+    let problem = name.problem.as_ref()?;
     let instead = match name.addresses.len() {
         0 => "so it cannot be contacted".to_owned(),
         1 => "so its last known address is used".to_owned(),
         many => format!("so its {many} last known addresses are used"),
     };
-    format!("this seed cannot be resolved, {instead}: {problem}. Check DNS and memberlist.join_members")
+    let text = format!("this seed cannot be resolved, {instead}: {problem}. Check DNS and memberlist.join_members");
+    Some(SeedProblem::warning(ProblemCode::SeedUnresolved, name, text))
 }
 
 fn unreachable(failed: &[&SeedStatus], addresses: usize) -> String {

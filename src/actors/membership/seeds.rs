@@ -12,6 +12,7 @@
 //! is delivered as it arrives.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 
@@ -21,6 +22,10 @@ use super::srv;
 
 /// memberlist's default port.
 const DEFAULT_PORT: u16 = 7946;
+
+/// A lookup is reported after this time without a response, and continues. The system's resolver repeats a lost query
+/// after 5 s, and can wait for a minute.
+const MAX_SILENCE: Duration = Duration::from_secs(8);
 
 /// Maximum concurrent lookups of the targets of one SRV name.
 #[cfg(feature = "dns-srv")]
@@ -50,8 +55,22 @@ type Found = (Vec<SocketAddr>, Vec<String>);
 /// One step in the resolution of a seed name.
 pub(crate) struct Progress {
     seed: usize,
-    /// A partial result, or `None` if the resolution has finished.
-    found: Option<Found>,
+    step: Step,
+}
+
+enum Step {
+    /// A partial result.
+    Found(Found),
+    /// DNS has not responded for [`MAX_SILENCE`].
+    Overdue,
+    Finished,
+}
+
+impl Progress {
+    /// Returns `true` if the step should be reported before the resolution finishes.
+    pub(crate) fn is_overdue(&self) -> bool {
+        matches!(self.step, Step::Overdue)
+    }
 }
 
 impl Seeds {
@@ -81,8 +100,8 @@ impl Seeds {
         let mut lookups = Vec::new();
         for (index, seed) in self.seeds.iter_mut().enumerate() {
             seed.found = Found::default();
-            let steps = lookup(&seed.status.name, self.server).map(Some).chain(stream::iter([None]));
-            lookups.push(steps.map(move |found| Progress { seed: index, found }));
+            let steps = steps(lookup(&seed.status.name, self.server));
+            lookups.push(steps.map(move |step| Progress { seed: index, step }));
         }
         stream::select_all(lookups).boxed()
     }
@@ -90,11 +109,19 @@ impl Seeds {
     /// Records one step of a resolution, and returns the addresses that can be contacted as a result.
     pub(crate) fn record(&mut self, progress: Progress) -> Vec<SocketAddr> {
         let Some(Seed { status, last, found }) = self.seeds.get_mut(progress.seed) else { return Vec::new() };
-        if let Some((addresses, problems)) = progress.found {
-            found.0.extend(&addresses);
-            found.1.extend(problems);
-            status.addresses = sorted(status.addresses.iter().chain(&addresses));
-            return addresses;
+        match progress.step {
+            Step::Found((addresses, problems)) => {
+                found.0.extend(&addresses);
+                found.1.extend(problems);
+                status.addresses = sorted(status.addresses.iter().chain(&addresses));
+                return addresses;
+            }
+            Step::Overdue => {
+                status.problem.get_or_insert_with(|| "DNS does not respond".to_owned());
+                status.was_overdue = true;
+                return Vec::new();
+            }
+            Step::Finished => {}
         }
         let (addresses, mut problems) = std::mem::take(found);
         if addresses.is_empty() && problems.is_empty() {
@@ -102,6 +129,7 @@ impl Seeds {
         }
         if problems.is_empty() {
             last.clone_from(&addresses);
+            status.was_overdue = false;
         }
         problems.sort();
         status.problem = (!problems.is_empty()).then(|| problems.join("; "));
@@ -129,6 +157,18 @@ impl Seeds {
 /// Sorts addresses and removes duplicates.
 fn sorted<'a>(addresses: impl Iterator<Item = &'a SocketAddr>) -> Vec<SocketAddr> {
     addresses.copied().collect::<std::collections::BTreeSet<_>>().into_iter().collect()
+}
+
+/// Returns the steps of one name's resolution.
+fn steps(lookup: BoxStream<'static, Found>) -> BoxStream<'static, Step> {
+    let until_finished = stream::unfold(lookup, |mut lookup| async move {
+        let step = match tokio::time::timeout(MAX_SILENCE, lookup.next()).await {
+            Ok(found) => Step::Found(found?),
+            Err(_) => Step::Overdue,
+        };
+        Some((step, lookup))
+    });
+    until_finished.chain(stream::iter([Step::Finished])).boxed()
 }
 
 /// Resolves one name. An SRV name yields a result for each target.
@@ -251,6 +291,26 @@ mod tests {
         let found = seeds.addresses();
         let errors = seeds.errors();
         assert_eq!((found, errors.len()), (vec!["10.0.0.1:1".parse().unwrap()], 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_lookup_is_an_error_until_its_result_arrives() {
+        let address: SocketAddr = "10.0.0.1:1".parse().unwrap();
+        let slow = async move {
+            tokio::time::sleep(MAX_SILENCE * 3 / 2).await;
+            (vec![address], Vec::new())
+        };
+        let mut steps = steps(stream::once(slow).boxed());
+        let mut seeds = Seeds::new(vec!["peers".to_owned()], None);
+        seeds.record(Progress { seed: 0, step: steps.next().await.unwrap() });
+        assert_eq!(seeds.errors(), ["peers: DNS does not respond"]);
+        assert!(seeds.named()[0].was_overdue);
+
+        while let Some(step) = steps.next().await {
+            seeds.record(Progress { seed: 0, step });
+        }
+        assert_eq!(seeds.addresses(), [address]);
+        assert!(seeds.errors().is_empty() && !seeds.named()[0].was_overdue);
     }
 
     #[test]

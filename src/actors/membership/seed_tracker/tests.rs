@@ -81,6 +81,7 @@ fn describe_label(name: &str, addresses: &[&str], problem: Option<&str>) -> Seed
         name: name.to_owned(),
         addresses,
         problem: problem.map(str::to_owned),
+        was_overdue: false,
         is_address: name.parse::<SocketAddr>().is_ok(),
     }
 }
@@ -187,6 +188,16 @@ fn unresolvable_seed_is_reported_with_or_without_cached_addresses() {
         world.now,
         vec![describe_label("dns+gone:7946", &[A], None), describe_label("dns+stale:7946", &[A], None)],
     );
+    assert!(world.problems().is_empty());
+}
+
+#[test]
+fn during_the_quick_attempts_only_an_overdue_lookup_is_reported() {
+    let world = World::new(&[], ReadyWithoutSeeds::default());
+    let silent = SeedName { was_overdue: true, ..describe_label("silent", &[], Some("DNS does not respond")) };
+    world.book.partly_resolved(vec![silent, describe_label("new", &[], Some("resolved to no address"))]);
+    assert_eq!(world.problems(), ["seed_unresolved silent"]);
+    world.book.resolved(world.now, vec![describe_label("silent", &[A], None)]);
     assert!(world.problems().is_empty());
 }
 
