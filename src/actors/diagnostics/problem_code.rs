@@ -597,8 +597,8 @@ problem_codes! {
             respond. The node retries it every `rejoin_interval`, or more often while it knows no other member. A \
             seed that has left in order is reported only if no seed has worked for two minutes. While another seed is \
             a member, an address at which nothing listens is reported only if DNS still returns it two minutes later, \
-            or if it is written in `join_members`. If a name has IPv4 and IPv6 addresses, only those of the node's own \
-            IP version are reported.",
+            or if it is written in `join_members`. The same applies if a proxy closes the connection without a \
+            response. If a name has IPv4 and IPv6 addresses, only those of the node's own IP version are reported.",
         remedy: "Fix the error in the message. Replace retired seeds in `memberlist.join_members`, because a split \
             cluster needs live seeds to heal.",
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use annulus_core::ring::health::verdict::RESTART_GRACE;
 use annulus_core::swim::{Contact, ContactError, ContactErrorKind};
-use annulus_core::wire::{MemberState, PacketOptions};
+use annulus_core::wire::{Label, MemberState, PacketOptions};
 use annulus_core::wording::list_with;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -188,10 +188,15 @@ struct Contacted {
 }
 
 impl Contacted {
-    /// Returns `true` if the contact found no program at the address.
-    fn is_vacant(&self) -> bool {
+    /// Returns `true` if the contact found no sign of a program at `address`.
+    fn is_vacant(&self, address: SocketAddr, context: &SeedContext<'_>) -> bool {
         let Contact::Failed(error) = &self.outcome else { return false };
-        matches!(error.kind, ContactErrorKind::Refused | ContactErrorKind::Unreachable | ContactErrorKind::Timeout)
+        match error.kind {
+            ContactErrorKind::Refused | ContactErrorKind::Unreachable | ContactErrorKind::Timeout => true,
+            // A proxy accepts the connection before it finds the address vacant.
+            ContactErrorKind::Closed | ContactErrorKind::TlsClosed => rejected_label(address, context).is_none(),
+            _ => false,
+        }
     }
 }
 
@@ -282,8 +287,8 @@ impl SeedTracker {
             let is_expected = |address: SocketAddr| {
                 name.is_other_family(address, context.own_addr)
                     || may_be_restarting(address, now, context)
-                    || book.has_left(address, now, has_working_seed)
-                    || (has_member_seed && book.may_be_outdated(name, address))
+                    || book.has_left(address, now, has_working_seed, context)
+                    || (has_member_seed && book.may_be_outdated(name, address, context))
             };
             let is_reported = |seed: &&SeedStatus| seed.failed() && !seed.address.is_some_and(is_expected);
             let failed: Vec<_> = seeds.iter().filter(|seed| seed.seed == name.name).filter(is_reported).collect();
@@ -350,19 +355,21 @@ impl State {
     }
 
     /// Returns `true` if the address may be that of a stopped node, which DNS has not dropped yet.
-    fn may_be_outdated(&self, name: &SeedName, address: SocketAddr) -> bool {
+    fn may_be_outdated(&self, name: &SeedName, address: SocketAddr, context: &SeedContext<'_>) -> bool {
         let Some(contacted) = self.contacts.get(&address) else { return false };
         let is_recent = |since: Instant| self.resolved_at.is_none_or(|at| at < since + MISSING_SEED_GRACE);
         let is_from_dns = !name.is_address && name.problem.is_none();
-        is_from_dns && contacted.failing_since.is_none_or(|since| contacted.is_vacant() && is_recent(since))
+        is_from_dns
+            && contacted.failing_since.is_none_or(|since| contacted.is_vacant(address, context) && is_recent(since))
     }
 
     /// Returns `true` if an orderly leave explains why nothing answers at the address.
-    fn has_left(&self, address: SocketAddr, now: Instant, has_working_seed: bool) -> bool {
+    fn has_left(&self, address: SocketAddr, now: Instant, has_working_seed: bool, context: &SeedContext<'_>) -> bool {
         let Some(left_at) = self.left.get(&address) else { return false };
         // A contact may have failed in any way before the seed joined, or while it was stopping.
         let contacted = self.contacts.get(&address).filter(|contacted| contacted.at > *left_at + STOP_TIME);
-        contacted.is_none_or(Contacted::is_vacant) && (has_working_seed || now < *left_at + MISSING_SEED_GRACE)
+        let is_vacant = contacted.is_none_or(|contacted| contacted.is_vacant(address, context));
+        is_vacant && (has_working_seed || now < *left_at + MISSING_SEED_GRACE)
     }
 
     fn list(&self, now: Instant, context: &SeedContext<'_>) -> Vec<SeedStatus> {
@@ -425,15 +432,19 @@ fn others<'a>(context: &'a SeedContext<'_>) -> impl Iterator<Item = SocketAddr> 
     others.filter_map(|member| member.socket_addr())
 }
 
+/// Returns the cluster label that the peer at `address` has sent, if this node rejects it.
+fn rejected_label(address: SocketAddr, context: &SeedContext<'_>) -> Option<Label> {
+    let heard = context.members.heard_labels.of(address).filter(|label| !context.options.accepts(label)).cloned();
+    heard.or_else(|| context.rejected_peers.label_of(address.ip()))
+}
+
 /// Returns the outcome and likely cause of a failed contact. If the peer closed the connection and previously sent a
 /// cluster label that this node rejects, reports a label mismatch: that label is better evidence than the missing
 /// response.
 fn explain(error: &ContactError, address: SocketAddr, context: &SeedContext<'_>) -> (&'static str, Option<String>) {
     let own = describe_label(&context.options.label);
-    let heard = context.members.heard_labels.of(address).filter(|label| !context.options.accepts(label)).cloned();
-    let label = heard.or_else(|| context.rejected_peers.label_of(address.ip()));
     let text = &error.text;
-    let (outcome, reason) = match (error.kind, label) {
+    let (outcome, reason) = match (error.kind, rejected_label(address, context)) {
         (ContactErrorKind::Closed | ContactErrorKind::Label, Some(label)) => (
             ContactErrorKind::Label,
             format!(
@@ -446,7 +457,7 @@ fn explain(error: &ContactError, address: SocketAddr, context: &SeedContext<'_>)
             format!(
                 "{text}. Most likely the peer has a different memberlist.cluster_label (this node has {own}). It may \
                  also require TLS (memberlist.tls_enabled), differ in both memberlist.transport and its label or \
-                 keys, or not be a gossip member at all"
+                 keys, or not be a gossip member at all. Behind a proxy, a stopped seed looks the same"
             ),
         ),
         (kind @ ContactErrorKind::Label, None) => {

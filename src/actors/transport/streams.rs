@@ -52,6 +52,9 @@ impl StreamError {
     /// Converts the error to the form reported for an outbound contact.
     pub(crate) fn contact(&self) -> ContactError {
         let kind = match self {
+            Self::Io(error) | Self::Read(ReadError::Io(error)) if Refusal::is_silent_close(error) => {
+                ContactErrorKind::TlsClosed
+            }
             Self::Io(error) | Self::Read(ReadError::Io(error)) if Refusal::is(error) => ContactErrorKind::Tls,
             Self::Io(error) | Self::Read(ReadError::Io(error)) => match error.kind() {
                 ErrorKind::ConnectionRefused => ContactErrorKind::Refused,

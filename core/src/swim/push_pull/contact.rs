@@ -45,6 +45,8 @@ pub enum ContactErrorKind {
     Keys,
     /// Only one side uses TLS, or one side rejected the other's certificate.
     Tls,
+    /// The peer closed the connection during the TLS handshake, without giving a reason.
+    TlsClosed,
     /// One side uses the transport `udp`, and the other `tcp`.
     Transport,
     /// The protocol versions are incompatible.
@@ -68,7 +70,7 @@ impl ContactErrorKind {
             Self::Closed => "closed",
             Self::Label => "label",
             Self::Keys => "keys",
-            Self::Tls => "tls",
+            Self::Tls | Self::TlsClosed => "tls",
             Self::Transport => "transport",
             Self::Versions => "versions",
             Self::Rejected => "rejected",

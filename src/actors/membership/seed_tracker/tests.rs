@@ -240,8 +240,10 @@ fn a_seed_that_has_left_is_a_problem_only_if_a_stranger_answers_or_no_seed_works
 
         world.members(&[("a", A)]);
         world.now += 2 * STOP_TIME;
-        world.fails(B, ContactErrorKind::Closed);
+        world.fails(B, ContactErrorKind::Unreadable);
         assert_eq!(world.problems(), [format!("seed_unreachable {B}")]);
+        world.fails(B, ContactErrorKind::Closed);
+        assert!(world.problems().is_empty(), "a proxy accepts connections to a vacant address");
         world.fails(B, ContactErrorKind::Refused);
         assert!(world.problems().is_empty());
         world.now += MISSING_SEED_GRACE;
@@ -259,7 +261,7 @@ fn a_vacant_address_of_a_name_is_a_problem_only_if_dns_keeps_it_or_no_seed_is_a_
     assert_eq!(world.problems(), ["alone me", "seed_unreachable peers"]);
     world.members(&[("a", A)]);
     assert!(world.problems().is_empty());
-    world.fails(B, ContactErrorKind::Closed);
+    world.fails(B, ContactErrorKind::Unreadable);
     assert_eq!(world.problems(), ["seed_unreachable peers"], "another program has the address");
 
     world.now += MISSING_SEED_GRACE;
@@ -274,4 +276,27 @@ fn a_vacant_address_of_a_name_is_a_problem_only_if_dns_keeps_it_or_no_seed_is_a_
     world.members(&[("a", A)]);
     world.fails(B, ContactErrorKind::Refused);
     assert!(world.problems().is_empty());
+}
+
+#[test]
+fn an_address_that_closes_connections_is_a_problem_only_if_dns_keeps_it_or_it_has_another_label() {
+    for kind in [ContactErrorKind::Closed, ContactErrorKind::TlsClosed] {
+        for has_other_label in [false, true] {
+            let mut world = World::new(&[], ReadyWithoutSeeds::Always);
+            world.book.set_phase(JoinPhase::Over);
+            world.members(&[("a", A)]);
+            let names = vec![describe_label("peers", &[A, B], None)];
+            world.book.resolved(world.now, names.clone());
+            world.fails(B, kind);
+            assert!(world.problems().is_empty(), "{kind:?}");
+
+            if has_other_label {
+                let error = annulus_core::wire::WireError::WrongLabel { got: Label::new("prod").unwrap() };
+                world.rejected_peers.refused(B.parse().unwrap(), &error);
+            } else {
+                world.book.resolved(world.now + MISSING_SEED_GRACE, names);
+            }
+            assert_eq!(world.problems(), ["seed_unreachable peers"], "{kind:?}");
+        }
+    }
 }
