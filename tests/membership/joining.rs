@@ -178,6 +178,19 @@ async fn randomized_node_name_changes_on_each_start_and_keeps_the_instance_id() 
     LocalSet::new().run_until(work).await;
 }
 
+#[test]
+fn gossip_leaves_from_loopback_only_if_nothing_else_is_bound_and_then_warns() {
+    let loopback = std::net::IpAddr::from([127, 0, 0, 1]);
+    let private = addr(1).ip();
+    let mut config = config(1, &[2], |config| config.memberlist.advertise_addr = private.to_string());
+    let warns = |config: &Config| config.warnings().iter().any(|warning| warning.key == "memberlist.bind_addr");
+    config.memberlist.bind_addr = vec![loopback, private];
+    assert_eq!(config.memberlist.bind_addresses(), [private, loopback]);
+    assert!(!warns(&config));
+    config.memberlist.bind_addr = vec![loopback];
+    assert!(warns(&config));
+}
+
 #[tokio::test]
 async fn host_and_interface_names_are_resolved_at_startup() {
     let named = |change: &dyn Fn(&mut Config)| {

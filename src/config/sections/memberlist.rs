@@ -116,7 +116,7 @@ section! {
         /// Port to listen on. 0 picks a free port.
         pub bind_port: u16 = 7946,
         /// IP address or host name that peers use to reach this node. A name is resolved once, at startup. Empty
-        /// derives the address from bind_addr.
+        /// derives the address from the first item of bind_addr, and prefers one that is not loopback.
         pub advertise_addr: String,
         /// Port that peers use to reach this node. 0 uses the bound port.
         pub advertise_port: u16,
@@ -363,8 +363,14 @@ impl MemberlistConfig {
     }
 
     /// Returns the addresses to bind. As in dskit, an empty `bind_addr` means all IPv4 addresses.
+    ///
+    /// Loopback addresses come last, because a node advertises the first address and sends packets from it.
     #[must_use]
     pub fn bind_addresses(&self) -> Vec<IpAddr> {
-        if self.bind_addr.is_empty() { vec![IpAddr::V4(Ipv4Addr::UNSPECIFIED)] } else { self.bind_addr.clone() }
+        if self.bind_addr.is_empty() {
+            return vec![IpAddr::V4(Ipv4Addr::UNSPECIFIED)];
+        }
+        let others = self.bind_addr.iter().filter(|ip| !ip.is_loopback());
+        others.chain(self.bind_addr.iter().filter(|ip| ip.is_loopback())).copied().collect()
     }
 }

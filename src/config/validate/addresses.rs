@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::config::error::ConfigProblem;
 use crate::config::store_address::StoreAddress;
-use crate::config::{Config, StoreKind, StoreName};
+use crate::config::{Config, StoreKind, StoreName, TransportKind};
 
 /// Returns the reason why this address can never be dialled, if there is one.
 pub(crate) fn undialable(ip: IpAddr) -> Option<&'static str> {
@@ -171,7 +171,7 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
         None if m.advertise_addr.is_empty() && bound_to_loopback && seeds_elsewhere => warn(
             "memberlist.bind_addr".to_owned(),
             "has only loopback addresses, so members on other machines will see this node as dead; bind an address \
-             that they can reach, or set memberlist.advertise_addr"
+             that they can reach"
                 .to_owned(),
         ),
         Some(ip) if is_v4_link_local(ip) => warn(
@@ -184,6 +184,13 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
                 "`{ip}` is in an address family that memberlist.bind_addr does not listen on, so peers cannot \
                  connect; add \"{}\" to memberlist.bind_addr",
                 if ip.is_ipv4() { "0.0.0.0" } else { "::" }
+            ),
+        ),
+        Some(ip) if !ip.is_loopback() && m.transport == TransportKind::Udp && sends_from_loopback(config, ip) => warn(
+            "memberlist.bind_addr".to_owned(),
+            format!(
+                "has only loopback addresses in the family of the advertised address `{ip}`, so this node cannot send \
+                 packets to other machines; add an address that they can reach"
             ),
         ),
         _ => {}
@@ -209,6 +216,12 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
         }
     }
     found
+}
+
+/// Returns `true` if packets to the address family of `ip` leave from a loopback address.
+fn sends_from_loopback(config: &Config, ip: IpAddr) -> bool {
+    let bound = config.memberlist.bind_addresses();
+    bound.iter().find(|bound| bound.is_ipv4() == ip.is_ipv4()).is_some_and(IpAddr::is_loopback)
 }
 
 /// memberlist's default port, used for seeds without a port.
