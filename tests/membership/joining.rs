@@ -220,3 +220,25 @@ async fn host_and_interface_names_are_resolved_at_startup() {
     let local = LocalSet::new().run_until(async { Node::builder(named(&|_| ())).start_local().map(drop) }).await;
     assert!(local.unwrap_err().to_string().contains("Node::start resolves"), "start_local does not resolve names");
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test(start_paused = true)]
+async fn an_interface_list_that_ends_at_loopback_is_a_problem_unless_all_nodes_are_local() {
+    let work = async {
+        let network = MemoryNetwork::new();
+        for (host, is_local) in [(1, false), (2, true)] {
+            let node = start(&network, host, &[], |config| {
+                config.node.address = ":9095".to_owned();
+                config.node.instance_interface_names = vec!["nonesuch".to_owned(), "lo".to_owned()];
+                if is_local {
+                    config.memberlist.bind_addr = vec![[127, 0, 0, 1].into()];
+                }
+            });
+            let problems = node.problems();
+            let is_named = problems.iter().any(|problem| problem.subject == "node.instance_interface_names");
+            assert_eq!(is_named, !is_local, "{problems:?}");
+            node.stop().await;
+        }
+    };
+    LocalSet::new().run_until(work).await;
+}

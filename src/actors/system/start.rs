@@ -48,6 +48,7 @@ use crate::actors::system::host_name_check;
 use crate::actors::system::watch_check;
 use crate::actors::transport::tls::certificates::Expiries;
 use crate::config::runtime::RuntimeLoader;
+use crate::config::validate::addresses::interface_warning;
 use crate::config::validate::warnings::unfinished_encryption;
 use crate::config::{Config, JSON_PREFIX, StoreKind, StoreName};
 use crate::stores::read_only::ReadOnlyStore;
@@ -125,6 +126,9 @@ impl System {
         if let Some(address) = advertised_address::instance_address(&config, own)? {
             tracing::info!(%address, "advertising this address for the instance");
             config.node.address = address;
+            if let Some(warning) = interface_warning(&config) {
+                events.raise(ProblemCode::Configuration, &warning.key, Severity::Warning, warning.reason);
+            }
         }
         let config = Arc::new(config);
 

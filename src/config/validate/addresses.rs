@@ -135,9 +135,7 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     let mut warn = |key: String, reason: String| found.push(ConfigProblem { key, reason });
     let m = &config.memberlist;
     let gossip = config.runs_gossip();
-    let bound_to_loopback = !m.bind_addr.is_empty() && m.bind_addr.iter().all(|ip| ip.to_canonical().is_loopback());
-    let seeds_elsewhere = m.join_members.iter().filter_map(|seed| seed_host(seed)).any(|host| !is_loopback(host));
-    let alone = if gossip { bound_to_loopback && !seeds_elsewhere } else { config.kv.store == StoreKind::InMemory };
+    let alone = is_on_one_machine(config);
     let host = config.node.address.rsplit_once(':').map_or("", |(host, _)| host);
     if config.rings.iter().any(|ring| ring.join) {
         if is_loopback(host) && !alone {
@@ -168,7 +166,7 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
                  that they can reach"
             ),
         ),
-        None if m.advertise_addr.is_empty() && bound_to_loopback && seeds_elsewhere => warn(
+        None if m.advertise_addr.is_empty() && is_bound_to_loopback(config) && !alone => warn(
             "memberlist.bind_addr".to_owned(),
             "has only loopback addresses, so members on other machines will see this node as dead; bind an address \
              that they can reach"
@@ -216,6 +214,34 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
         }
     }
     found
+}
+
+/// Returns a warning if `node.instance_interface_names` has yielded a loopback address. The node must have completed
+/// `node.address`.
+pub(crate) fn interface_warning(config: &Config) -> Option<ConfigProblem> {
+    let node = &config.node;
+    let (host, _) = node.address.rsplit_once(':')?;
+    let is_registered = !node.instance_interface_names.is_empty() && config.rings.iter().any(|ring| ring.join);
+    (is_registered && is_loopback(host) && !is_on_one_machine(config)).then(|| ConfigProblem {
+        key: "node.instance_interface_names".to_owned(),
+        reason: format!(
+            "yields the loopback address `{host}` on this machine, so instances on other machines would connect to \
+             themselves; put an interface that they can reach first"
+        ),
+    })
+}
+
+/// Returns `true` if no peer is expected on another machine.
+fn is_on_one_machine(config: &Config) -> bool {
+    if !config.runs_gossip() {
+        return config.kv.store == StoreKind::InMemory;
+    }
+    let mut seed_hosts = config.memberlist.join_members.iter().filter_map(|seed| seed_host(seed));
+    is_bound_to_loopback(config) && seed_hosts.all(is_loopback)
+}
+
+fn is_bound_to_loopback(config: &Config) -> bool {
+    config.memberlist.bind_addresses().iter().all(|ip| ip.to_canonical().is_loopback())
 }
 
 /// Returns `true` if packets to the address family of `ip` leave from a loopback address.
