@@ -86,6 +86,24 @@ fn an_observer_reads_the_rings_of_the_process_without_its_identity() {
 }
 
 #[test]
+fn the_common_interface_of_loki_also_applies_to_gossip() {
+    for (common, memberlist, is_bound, has_note) in [
+        ("instance_interface_names: [nonesuch]", "", true, false),
+        ("instance_interface_names: [nonesuch, eth1]", "", false, true),
+        ("instance_interface_names: [nonesuch]", "bind_addr: [0.0.0.0]", false, true),
+        ("instance_interface_names: [nonesuch]", "advertise_addr: 10.0.0.1", false, false),
+        ("instance_interface_names: [nonesuch], instance_addr: 10.0.0.1", "", false, false),
+    ] {
+        let text =
+            format!("target: ingester\ncommon: {{{common}}}\nmemberlist: {{join_members: [seed], {memberlist}}}");
+        let Converted { yaml, notes, problems, .. } = convert(Program::Loki, &text);
+        assert_eq!(problems, [], "{yaml}");
+        assert_eq!(yaml.contains("bind_addr: [nonesuch]"), is_bound, "{yaml}");
+        assert_eq!(notes.iter().any(|note| note.contains("memberlist.advertise_addr")), has_note, "{yaml}");
+    }
+}
+
+#[test]
 fn only_cortex_rings_use_the_cortex_placement() {
     let cortex = Converter::cortex().text("-target=all -store-gateway.sharding-enabled").convert().unwrap();
     let placements: Vec<_> = load(&cortex).rings.iter().map(|ring| ring.placement).collect();

@@ -79,6 +79,9 @@ impl Dialect {
 
 const NO_EXTRA: Extra = Extra { memberlist: &[], store: &[], ring: &[] };
 
+/// The interfaces from which a program takes its gossip address. No input has this key; [`Dialect::derive`] sets it.
+pub(super) const GOSSIP_INTERFACES: &str = "memberlist.advertise_interface_names";
+
 const TOKENS: &str = "num_tokens";
 const REPLICAS: &str = "replication_factor";
 const FORGET: &str = "auto_forget_unhealthy_periods";

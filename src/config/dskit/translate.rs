@@ -16,7 +16,7 @@ use super::converted::Converted;
 use super::draft::{Draft, render};
 use super::flags::Flags;
 use super::mapping::{DskitSetting, MEMBERLIST, Mapping, OLD_RUNTIME_CONFIG, OLD_RUNTIME_FILE, RUNTIME_CONFIG, STORE};
-use super::programs::{CORTEX, Dialect};
+use super::programs::{CORTEX, Dialect, GOSSIP_INTERFACES};
 use super::rings::{Ring, RingKind};
 use super::settings::Settings;
 use super::values::{boolean, integer, items, plain, string, to_yaml};
@@ -79,6 +79,7 @@ impl Translator {
         for text in (self.dialect.derive)(&mut self.settings) {
             self.note(format!("{text}."));
         }
+        let gossip_interfaces = self.settings.values.remove(GOSSIP_INTERFACES);
         self.rings();
         self.gossip();
         if self.is_observer {
@@ -97,6 +98,10 @@ impl Translator {
         }
         for ConfigProblem { key, reason } in check::problems(&self.draft, source) {
             self.problem(&key, reason);
+        }
+        // This follows the check, because the interfaces need not exist on this machine.
+        if let Some(names) = gossip_interfaces.filter(|_| !self.is_observer && self.may_use("memberlist")) {
+            self.gossip_interfaces(&items(&names).unwrap_or_default());
         }
         Converted { yaml: self.draft.yaml(), ..self.result }
     }
@@ -284,6 +289,26 @@ impl Translator {
         }
         if !written.is_empty() {
             self.note(format!("{} has no gossip keys. To match it, {}.", self.dialect.name, written.join(", and ")));
+        }
+    }
+
+    /// Converts the interfaces from which the program takes its gossip address. It uses the first that has an address,
+    /// whereas `bind_addr` needs all of its interfaces, and prefers IPv4.
+    fn gossip_interfaces(&mut self, names: &[String]) {
+        let bind = "memberlist.bind_addr";
+        let is_bound = self.draft.values().any(|(key, _)| key == bind);
+        let prefers_ipv6 = self.draft.values().any(|one| one == ("node.instance_enable_ipv6", &Yaml::Boolean(true)));
+        match names {
+            [] => {}
+            [name] if !is_bound && !prefers_ipv6 && !is_variable(name) => {
+                self.draft.put(bind, Yaml::Array(vec![string(name)]));
+            }
+            _ => self.note(format!(
+                "{} takes its gossip address from the first usable interface of {}. If the node's machine has several \
+                 networks, set {bind} to that interface, or memberlist.advertise_addr to its address.",
+                self.dialect.name,
+                names.join(", ")
+            )),
         }
     }
 

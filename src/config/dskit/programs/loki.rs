@@ -1,8 +1,8 @@
 //! Grafana Loki 2.4 and later.
 
 use super::{
-    Dialect, FAST_HEARTBEAT, FORGET, LZW, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, RANDOM_NAME, REPLICAS, Ring, Settings,
-    TOKENS,
+    Dialect, FAST_HEARTBEAT, FORGET, GOSSIP_INTERFACES, LZW, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, RANDOM_NAME, REPLICAS,
+    Ring, Settings, TOKENS,
 };
 use crate::config::dskit::rings::RingKind;
 
@@ -174,6 +174,9 @@ fn uses_scheduler_ring(settings: &Settings) -> bool {
 fn derive(settings: &mut Settings) -> Vec<String> {
     if settings.is_set("common.instance_addr") {
         settings.inherit("memberlist.advertise_addr", "common.instance_addr");
+    }
+    if !settings.is_set("memberlist.advertise_addr") {
+        settings.inherit(GOSSIP_INTERFACES, "common.instance_interface_names");
     }
     for key in ["instance_addr", "instance_interface_names"] {
         settings.inherit(&format!("{COMMON}.{key}"), &format!("common.{key}"));
