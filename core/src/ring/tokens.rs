@@ -140,24 +140,6 @@ pub fn owner_map(desc: &Desc) -> BTreeMap<u32, Arc<str>> {
     owners
 }
 
-/// Returns the tokens that `id` claims but another instance owns.
-#[must_use]
-pub fn lost_tokens(desc: &Desc, id: &str) -> Vec<u32> {
-    let Some(own) = desc.instances.get(id) else { return Vec::new() };
-    let beats = |other: &str, state: InstanceState| {
-        let theirs = state == InstanceState::Leaving;
-        let ours = own.state == InstanceState::Leaving;
-        (theirs, other) < (ours, id)
-    };
-    let mut lost = BTreeSet::new();
-    for (other, instance) in desc.live() {
-        if **other != *id && beats(other, instance.state) {
-            lost.extend(instance.tokens.iter().filter(|token| own.tokens.binary_search(token).is_ok()));
-        }
-    }
-    lost.into_iter().collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -218,10 +200,5 @@ mod tests {
         let owners: Vec<(u32, String)> =
             owner_map(&desc).into_iter().map(|(token, id)| (token, id.to_string())).collect();
         assert_eq!(owners, [(1, "a".into()), (2, "b".into()), (3, "c".into()), (4, "b".into())]);
-        assert_eq!(lost_tokens(&desc, "a"), [2, 3]);
-        assert!(lost_tokens(&desc, "b").is_empty());
-        assert_eq!(lost_tokens(&desc, "c"), [4]);
-        assert_eq!(lost_tokens(&desc, "d"), [3]);
-        assert!(lost_tokens(&desc, "e").is_empty());
     }
 }

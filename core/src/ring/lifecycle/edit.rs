@@ -18,7 +18,7 @@ use crate::clock::Now;
 use crate::ring::desc::{Desc, Instance, InstanceState};
 use crate::ring::merge::future_timestamps::{Horizon, MAX_CLOCK_SKEW};
 use crate::ring::name::{NAME_FEATURE, RingName, StoredName};
-use crate::ring::tokens::{TokenGenerator, derived_tokens, lost_tokens, taken_tokens};
+use crate::ring::tokens::{TokenGenerator, derived_tokens, taken_tokens};
 
 /// A change of one instance's entry.
 #[derive(Clone, Debug, PartialEq)]
@@ -116,7 +116,7 @@ pub enum Action {
         /// JOINING or ACTIVE.
         to: InstanceState,
     },
-    /// Become ACTIVE if the instance owns all its tokens. Otherwise replace the lost ones and stay JOINING.
+    /// Become ACTIVE unless live instances own its tokens. Otherwise replace the lost ones and stay JOINING.
     Verify,
     /// Keep the state, replace the tokens that readers assign to other live instances, and add any missing ones.
     RegenerateTokens,
@@ -184,7 +184,7 @@ impl Edit {
                 entry.state = *to;
                 entry
             }
-            Action::Verify => self.verified(current, live),
+            Action::Verify => self.verified(current, live, now),
             Action::RegenerateTokens => {
                 let mut entry = self.entry.clone();
                 self.give_up(&mut entry, current, now, Yield::ToOwners, &mut findings);
@@ -264,10 +264,10 @@ impl Edit {
     ) -> Instance {
         let mut entry = self.entry.clone();
         let Some(old) = live else {
+            entry.registered_timestamp = now.unix_secs();
             // Give up tokens that live instances claim, because the tokens file may be a copy of another instance's.
             self.give_up(&mut entry, current, now, Yield::ToAll, findings);
             self.drop_surplus(&mut entry);
-            entry.registered_timestamp = now.unix_secs();
             let complete = self.num_tokens > 0 && entry.tokens.len() >= self.num_tokens;
             entry.state = if complete { self.serving() } else { InstanceState::Pending };
             return entry;
@@ -301,20 +301,19 @@ impl Edit {
         entry
     }
 
-    /// Keeps the tokens that this instance owns and replaces the rest.
-    fn verified(&self, current: Option<&Desc>, live: Option<&Instance>) -> Instance {
+    /// Replaces the tokens that this instance has lost, or makes it ACTIVE.
+    fn verified(&self, current: Option<&Desc>, live: Option<&Instance>, now: Now) -> Instance {
         let mut entry = self.entry.clone();
-        let lost = current.map_or_else(Vec::new, |desc| {
-            let mut seen = desc.clone();
-            seen.instances.insert(self.id.clone(), entry.clone());
-            lost_tokens(&seen, &self.id)
-        });
+        let claims = current.map(|desc| Claims::of(desc, &self.id, &entry, self.heartbeat_timeout, now));
+        let claims = claims.unwrap_or_default();
         // If the ring does not have these tokens yet, stay JOINING so that conflicts have time to appear.
         let others_saw = live.is_some_and(|stored| stored.tokens == entry.tokens);
-        if lost.is_empty() && others_saw {
+        // dskit's merge removes a contested token from the loser's entry, even if the owner is dead.
+        let lost = if others_saw { claims.to_living(Yield::ToOwners) } else { &claims.by_owners };
+        if lost.tokens.is_empty() && others_saw {
             entry.state = InstanceState::Active;
         } else {
-            entry.tokens = entry.tokens.iter().copied().filter(|token| lost.binary_search(token).is_err()).collect();
+            entry.tokens = entry.tokens.iter().copied().filter(|token| !lost.tokens.contains(token)).collect();
             self.top_up(&mut entry, current);
         }
         entry

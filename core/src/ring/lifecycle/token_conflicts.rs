@@ -3,7 +3,7 @@
 //! Readers assign a contested token to one claimant, so an instance can appear healthy while owning nothing. A joining
 //! instance yields to any live one. Between two serving instances, the one that loses the token
 //! ([`super::super::tokens`]) generates a replacement, so they cannot both keep regenerating. An instance does not
-//! yield to dead ones, so that a restart under a new name can keep its tokens.
+//! yield to dead ones or to its predecessor at the same address, so that a restart under a new name keeps its tokens.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,7 +78,8 @@ impl Claims {
             }
             let stays = entry.state != InstanceState::Leaving;
             let by_owners = (!stays, &**other) < (leaving, id);
-            let living = stays && Self::alive(entry, heartbeat_timeout, now);
+            let is_running = Self::alive(entry, heartbeat_timeout, now) && !precedes(entry, own, heartbeat_timeout);
+            let living = stays && is_running;
             claims.all.add(other, &shared);
             if by_owners {
                 claims.by_owners.add(other, &shared);
@@ -167,6 +168,15 @@ impl MissingTokens {
         let is_free = |token: &u32| !held.tokens.contains(token) && own.tokens.binary_search(token).is_err();
         (complete.tokens.iter().any(is_free), held.by)
     }
+}
+
+/// Returns `true` if `entry` belongs to the process that had the address of `own` before it.
+///
+/// Two running instances can advertise one address by mistake, so an entry whose heartbeats continue is no predecessor.
+/// The margin covers timestamps that were ahead of the clock.
+fn precedes(entry: &Instance, own: &Instance, margin: Duration) -> bool {
+    let continued_secs = u64::try_from(entry.timestamp.saturating_sub(own.registered_timestamp)).unwrap_or(0);
+    entry.addr == own.addr && continued_secs <= margin.as_secs()
 }
 
 /// Returns the intersection of two sorted lists.

@@ -49,6 +49,23 @@ fn saved_tokens_held_by_live_instances_are_regenerated_before_use() {
 }
 
 #[test]
+fn a_restart_under_a_new_id_keeps_the_tokens_of_a_predecessor_with_a_recent_heartbeat() {
+    for predecessor in ["a", "z"] {
+        for hand_over in [None, Some(SECOND)] {
+            let config = LifecycleConfig { tokens: tokens(1, 4), hand_over, joins_without_hand_over: true, ..config() };
+            let old = Instance { addr: config.addr.as_str().into(), ..entry(Active, 1001, &tokens(1, 4)) };
+            let mut world = World::new(config, ring([(predecessor, old)]));
+            for _ in 0..90 {
+                world.pass(SECOND);
+                world.observe();
+            }
+            assert_eq!((world.own().state, &*world.own().tokens), (Active, &tokens(1, 4)[..]), "{predecessor}");
+            assert_eq!(redrawn(&world), []);
+        }
+    }
+}
+
+#[test]
 fn only_the_loser_of_a_token_conflict_regenerates_its_tokens() {
     for (other, regenerations) in [("a", true), ("z", false)] {
         let mut world = World::new(LifecycleConfig { tokens: tokens(1, 4), ..config() }, Desc::default());
@@ -81,7 +98,8 @@ fn instances_sharing_a_tokens_file_end_up_with_distinct_tokens() {
         world
     };
     let mut worlds = [start("a", 1), start("b", 2)];
-    for _ in 0..30 {
+    // They also share an address, so each takes the other for its predecessor during one heartbeat timeout.
+    for _ in 0..90 {
         let mut joined = worlds[0].store.clone();
         joined.join(&worlds[1].store, worlds[0].now);
         for world in &mut worlds {
