@@ -1,13 +1,14 @@
 //! The heartbeat actor: maintains this node's instance in a ring, from registration until it leaves. There is one per
 //! joined ring.
 
+pub(crate) mod files;
 pub(crate) mod hand_over;
 pub(crate) mod instance_options;
 pub(crate) mod range_change;
 pub(crate) mod read_only;
 pub(crate) mod reports;
 pub(crate) mod shared;
-pub(crate) mod tokens_file;
+mod tokens_file;
 mod write;
 
 use std::path::PathBuf;

@@ -10,6 +10,8 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use annulus_core::text::TextError;
+
 pub(crate) use self::directory::{Directory, Native};
 pub(crate) use self::sentinel::Sentinel;
 
@@ -22,6 +24,32 @@ pub(crate) fn of_ring(data_dir: &str, ring: &str, extension: &str) -> Option<Pat
     };
     let name: String = ring.bytes().map(encode).collect();
     (!data_dir.is_empty()).then(|| Path::new(data_dir).join(format!("{name}.{extension}")))
+}
+
+/// Reads a file of at most `limit` bytes, and preserves the system's error for [`may_pass`].
+pub(crate) fn read(file: &Path, limit: u64) -> io::Result<String> {
+    crate::text_file::read(file, limit).map_err(|error| match error {
+        TextError::Io(error) => error,
+        error => io::Error::other(error),
+    })
+}
+
+/// Returns `true` if a later read may succeed without a change to the file, as after a lack of file descriptors or a
+/// network file system's timeout. Such a file must be neither moved nor replaced.
+pub(crate) fn may_pass(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidFilename, NotADirectory, NotFound, OutOfMemory, PermissionDenied};
+    match error.kind() {
+        NotFound | PermissionDenied | NotADirectory | InvalidFilename => false,
+        OutOfMemory => true,
+        _ => error.raw_os_error().is_some(),
+    }
+}
+
+/// A file that is possibly intact, but could not be read. The node does not start, because it would replace the state.
+#[derive(Debug)]
+pub(crate) struct Unavailable {
+    pub(crate) path: PathBuf,
+    pub(crate) source: io::Error,
 }
 
 /// Writes a temporary file, syncs it and renames it. Readers see either the old or the new file, even after a crash.
@@ -153,6 +181,20 @@ mod tests {
         replace_guarded(&file, b"two").unwrap();
         fs::remove_file(&file).unwrap();
         assert!(!was_set_aside(&file), "an operator has deleted the file");
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_lack_of_descriptors_may_pass_but_damage_does_not() {
+        const EMFILE: i32 = 24;
+        assert!(may_pass(&io::Error::from_raw_os_error(EMFILE)));
+
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("tokens");
+        fs::write(&file, b"\xff").unwrap();
+        for path in [file.join("below"), file, directory.path().join("absent"), directory.path().to_owned()] {
+            assert!(!may_pass(&read(&path, 10).unwrap_err()), "{path:?}");
+        }
     }
 
     #[cfg(target_os = "linux")]

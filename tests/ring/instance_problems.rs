@@ -362,6 +362,25 @@ async fn failed_runtime_config_save_is_reported_and_retried_and_the_stale_cache_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_does_not_start_without_saved_state_that_is_possibly_intact() {
+    for name in ["tokens", "tokens.read-only", "parts.partitions"] {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join(name);
+        // A loop of links gives an error of the system, as a lack of descriptors does.
+        std::os::unix::fs::symlink(name, &file).unwrap();
+        let mut config = fleet::config(1);
+        in_memory(&mut config);
+        config.node.data_dir = directory.path().display().to_string();
+        config.rings[0].tokens_file_path = directory.path().join("tokens").display().to_string();
+        config.partition_rings = vec![annulus::config::PartitionRingConfig::named("parts")];
+
+        let error = Node::builder(config).start().await.err().unwrap();
+        assert!(matches!(&error, annulus::StartError::StateFile { path, .. } if *path == file), "{error}");
+        assert!(file.is_symlink());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_tokens_file_save_is_reported_and_retried() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("tokens");

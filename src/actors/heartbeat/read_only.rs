@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-use crate::config::{Config, RingConfig, state_file};
+use crate::config::state_file::{self, Unavailable};
+use crate::config::{Config, RingConfig};
 use crate::task::watch;
-use crate::text_file;
 
 /// Maximum file size.
 const MAX_SIZE: u64 = 4096;
@@ -50,9 +50,13 @@ pub(crate) struct ReadOnlyFile {
 
 impl ReadOnlyFile {
     /// Loads a ring's file. Returns `None` if the node has neither a tokens file nor a data directory.
-    pub(crate) fn open(config: &Config, ring: &RingConfig, events: &EventHub) -> Option<Self> {
-        let path = path(config, ring)?;
-        let flag = load(&path).unwrap_or_else(|error| {
+    pub(crate) fn open(config: &Config, ring: &RingConfig, events: &EventHub) -> Result<Option<Self>, Unavailable> {
+        let Some(path) = path(config, ring) else { return Ok(None) };
+        let loaded = match load(&path) {
+            Err(source) if state_file::may_pass(&source) => return Err(Unavailable { path, source }),
+            loaded => loaded,
+        };
+        let flag = loaded.unwrap_or_else(|error| {
             let text = format!(
                 "cannot read whether this instance was read-only in ring {}: {error}. Unless the ring still lists the \
                  instance as read-only, it accepts writes. If it is being drained, run `annulus ring read-only` again",
@@ -66,7 +70,7 @@ impl ReadOnlyFile {
             tracing::warn!(ring = %ring.name, path = %path.display(),
                 "the instance was read-only when it stopped, and stays so until `annulus ring read-only --off`");
         }
-        Some(Self { path, saved: watch::Sender::new(Saved { flag, error: None }) })
+        Ok(Some(Self { path, saved: watch::Sender::new(Saved { flag, error: None }) }))
     }
 
     /// Records the outcome of a save, and raises or clears the problem.
@@ -95,7 +99,7 @@ fn path(config: &Config, ring: &RingConfig) -> Option<PathBuf> {
 
 fn load(path: &Path) -> io::Result<Flag> {
     if path.try_exists()? {
-        return Ok(serde_json::from_str(&text_file::read(path, MAX_SIZE).map_err(io::Error::other)?)?);
+        return Ok(serde_json::from_str(&state_file::read(path, MAX_SIZE)?)?);
     }
     if state_file::was_set_aside(path) {
         return Err(io::Error::other("the last change could not be saved"));

@@ -1,5 +1,6 @@
 //! The problems that the heartbeat actor raises about its instance.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +18,7 @@ use crate::config::RingConfig;
 const ONE_OFF_TTL: Duration = Duration::from_secs(10 * 60);
 
 /// Returns the tokens loaded at startup. If loading failed, raises a problem and returns no tokens.
-pub(in crate::actors) fn loaded(
-    events: &EventHub,
-    ring: &RingConfig,
-    path: &Path,
-    tokens: Result<Vec<u32>, String>,
-) -> Vec<u32> {
+pub(super) fn loaded(events: &EventHub, ring: &RingConfig, path: &Path, tokens: io::Result<Vec<u32>>) -> Vec<u32> {
     let subject = path.display().to_string();
     let tokens = match tokens {
         Ok(tokens) => tokens,
@@ -199,7 +195,7 @@ pub(super) fn auto_forget(shared: &HeartbeatShared, forgets: bool, findings: &Fi
 }
 
 /// Reports the result of saving the tokens.
-pub(super) fn saved(shared: &HeartbeatShared, path: &Path, result: &std::io::Result<()>) {
+pub(super) fn saved(shared: &HeartbeatShared, path: &Path, result: &io::Result<()>) {
     let subject = path.display().to_string();
     match result {
         Ok(()) => shared.events.clear(ProblemCode::NotSaved, &subject),

@@ -1,5 +1,8 @@
 //! Errors from starting a node.
 
+use std::path::PathBuf;
+
+use crate::config::state_file::Unavailable;
 use crate::config::{ConfigError, ConfigProblem};
 use crate::transport::BindError;
 
@@ -19,6 +22,15 @@ pub enum StartError {
     /// The node's thread or runtime could not be created.
     #[error("cannot start the node's thread: {0}")]
     Thread(std::io::Error),
+    /// A file with the instance's saved state could not be read, for a reason that may pass. The file is unchanged.
+    #[error("cannot read {}: {source}; start the node again, or move the file away to start without it", path.display())]
+    #[non_exhaustive]
+    StateFile {
+        /// The file.
+        path: PathBuf,
+        /// The system's error.
+        source: std::io::Error,
+    },
 }
 
 impl StartError {
@@ -31,5 +43,11 @@ impl StartError {
 impl From<ConfigProblem> for StartError {
     fn from(problem: ConfigProblem) -> Self {
         Self::Config(ConfigError::Invalid(vec![problem]))
+    }
+}
+
+impl From<Unavailable> for StartError {
+    fn from(Unavailable { path, source }: Unavailable) -> Self {
+        Self::StateFile { path, source }
     }
 }

@@ -42,10 +42,12 @@ pub(super) fn register_partition_rings(config: &Config, codecs: &Codecs, clock: 
     }
 }
 
+#[allow(clippy::too_many_arguments, reason = "called once, each argument is another part of the node")]
 pub(super) fn start_partition_ring(
     spawner: &Spawner,
     config: &Config,
     ring: &PartitionRingConfig,
+    file: Option<PartitionsFile>,
     rings: &[RingEntry],
     store: &NodeStore,
     events: &EventHub,
@@ -80,7 +82,7 @@ pub(super) fn start_partition_ring(
         own,
         keeper: OnceLock::new(),
         name_guard: ring.checked_name(config).map(|name| Mutex::new(NameGuard::new(name))),
-        file: PartitionsFile::open(config, ring, events),
+        file,
         remove_owner: ring.remove_owner_on_shutdown,
         finished: watch::Sender::new(None),
         reconciles: AtomicU64::new(0),

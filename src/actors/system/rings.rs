@@ -1,7 +1,6 @@
 //! Starts a node's rings and their actors.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -16,12 +15,11 @@ use parking_lot::Mutex;
 use super::isolated_ring::JoinedRing;
 use super::spawner::Spawner;
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::heartbeat::Heartbeat;
+use crate::actors::heartbeat::files::InstanceFiles;
 use crate::actors::heartbeat::hand_over::HandOvers;
 use crate::actors::heartbeat::instance_options::InstanceOptions;
-use crate::actors::heartbeat::read_only::ReadOnlyFile;
 use crate::actors::heartbeat::shared::{HeartbeatShared, LifecycleMetrics, OwnInstance};
-use crate::actors::heartbeat::tokens_file;
-use crate::actors::heartbeat::{Heartbeat, reports};
 #[cfg(feature = "messages")]
 use crate::actors::instances::OwnActors;
 use crate::actors::membership::members::Members;
@@ -78,6 +76,7 @@ pub(super) fn start_ring(
     spawner: &Spawner,
     config: &Config,
     ring: &RingConfig,
+    files: InstanceFiles,
     store: &NodeStore,
     mirror: Option<&Arc<MirrorShared>>,
     shadow: Option<&Arc<Shadow>>,
@@ -108,7 +107,7 @@ pub(super) fn start_ring(
     let shared =
         RingShared::new(ring.name.clone(), key.clone(), &options, health_clock(ring), source, events.clone(), links);
     let joined = heartbeat_context.map(|context| {
-        start_heartbeat(spawner, context, config, ring, &shared, store, mirror, gossip, events, instance_options)
+        start_heartbeat(spawner, context, config, ring, files, &shared, store, mirror, gossip, events, instance_options)
     });
     let (heartbeat, heartbeat_actor) = joined.unzip();
     spawner.spawn_in(watcher_context, format!("ring-watcher/{}", ring.name), RingWatcher::new(shared.clone()));
@@ -207,6 +206,7 @@ fn start_heartbeat(
     context: Context<Heartbeat>,
     config: &Config,
     ring: &RingConfig,
+    files: InstanceFiles,
     view: &Arc<RingShared>,
     store: &NodeStore,
     mirror: Option<&Arc<MirrorShared>>,
@@ -216,9 +216,7 @@ fn start_heartbeat(
 ) -> (Arc<HeartbeatShared>, Addr<Heartbeat>) {
     let hand_overs = HandOvers::of(instance_options, &ring.name).map(Arc::new);
     let (generator, join_behind) = generator(config, ring);
-    let tokens_file = (!ring.tokens_file_path.is_empty()).then(|| PathBuf::from(&ring.tokens_file_path));
-    let tokens = tokens_file.as_deref().map(|path| reports::loaded(events, ring, path, tokens_file::load(path)));
-    let read_only_file = ReadOnlyFile::open(config, ring, events);
+    let InstanceFiles { tokens_file, tokens, read_only_file } = files;
     let flag = read_only_file.as_ref().map(|file| file.saved.borrow().flag).unwrap_or_default();
     let shared = Arc::new(HeartbeatShared {
         env: events.env().clone(),
@@ -247,7 +245,7 @@ fn start_heartbeat(
             unregister_on_shutdown: ring.unregister_on_shutdown,
             leave_timeout: config.memberlist.leave_timeout,
             auto_forget_unhealthy_periods: ring.auto_forget_unhealthy_periods,
-            tokens: tokens.unwrap_or_default(),
+            tokens,
             read_only: flag.read_only,
             read_only_updated_timestamp: flag.updated_timestamp,
         },

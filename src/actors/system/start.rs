@@ -35,11 +35,13 @@ use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::diagnostics::user_panics;
 use crate::actors::gossip::propagation::Propagation;
+use crate::actors::heartbeat::files::InstanceFiles;
 use crate::actors::membership::members::Members;
 #[cfg(feature = "messages")]
 use crate::actors::messages::sockets::Sockets;
 use crate::actors::migration::mirror::shared::MirrorLinks;
 use crate::actors::protocol::ReloadConfig;
+use crate::actors::ring::partitions::state_file::PartitionsFile;
 use crate::actors::sharding::registry::{Registry, board_codec};
 use crate::actors::supervision::supervisor::Tree;
 use crate::actors::system::file_locks::FileLocks;
@@ -130,6 +132,10 @@ impl System {
                 events.raise(ProblemCode::Configuration, &warning.key, Severity::Warning, warning.reason);
             }
         }
+        let instance_files = config.rings.iter().map(|ring| InstanceFiles::load(&config, ring, &events));
+        let instance_files = instance_files.collect::<Result<Vec<_>, _>>()?;
+        let partition_files = config.partition_rings.iter().map(|ring| PartitionsFile::open(&config, ring, &events));
+        let partition_files = partition_files.collect::<Result<Vec<_>, _>>()?;
         let config = Arc::new(config);
 
         let spawner = Spawner::new(env.clone(), Tree::new(events.clone()));
@@ -217,17 +223,29 @@ impl System {
             let pause = config.kv.consul.pause();
             spawner.spawn_task(watch_check::run_checks(store.store.clone(), mirror.cloned(), pause, events.clone()));
         }
-        let start = |ring| {
+        let start = |(ring, files)| {
             let shadow = shadow.as_ref();
             let gossip = gossip.as_ref().map(|gossip| &*gossip.shared);
-            start_ring(&spawner, &config, ring, &store, mirror, shadow, gossip, &events, &clock, &instance_options)
+            start_ring(
+                &spawner,
+                &config,
+                ring,
+                files,
+                &store,
+                mirror,
+                shadow,
+                gossip,
+                &events,
+                &clock,
+                &instance_options,
+            )
         };
-        let rings: Vec<_> = config.rings.iter().map(start).collect();
+        let rings: Vec<_> = config.rings.iter().zip(instance_files).map(start).collect();
         if let Some((guide, _)) = &guide {
             let _ = guide.rings.set(rings.iter().map(|ring| gated_ring(&config, ring)).collect());
         }
-        let start = |ring| start_partition_ring(&spawner, &config, ring, &rings, &store, &events, &clock);
-        let partition_rings = config.partition_rings.iter().map(start).collect();
+        let start = |(ring, file)| start_partition_ring(&spawner, &config, ring, file, &rings, &store, &events, &clock);
+        let partition_rings = config.partition_rings.iter().zip(partition_files).map(start).collect();
         if let Some(gossip) = &gossip {
             spawner.spawn_task(placement_check::run_checks(config.clone(), members.clone(), events.clone()));
             if config.kv.is_multi() && !config.node.observer && !gossip.shared.has_seeds() {

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-use crate::config::{Config, PartitionRingConfig, state_file};
-use crate::text_file;
+use crate::config::state_file::{self, Unavailable};
+use crate::config::{Config, PartitionRingConfig};
 
 /// Maximum file size, far above that of 10,000 partitions.
 const MAX_SIZE: u64 = 4 << 20;
@@ -38,10 +38,19 @@ pub(crate) struct PartitionsFile {
 
 impl PartitionsFile {
     /// Loads a ring's file. Returns `None` if the node owns no partitions or has no data directory.
-    pub(crate) fn open(config: &Config, ring: &PartitionRingConfig, events: &EventHub) -> Option<Self> {
-        let path = state_file::of_ring(&config.node.data_dir, &ring.name, "partitions").filter(|_| ring.join)?;
+    pub(crate) fn open(
+        config: &Config,
+        ring: &PartitionRingConfig,
+        events: &EventHub,
+    ) -> Result<Option<Self>, Unavailable> {
+        let path = state_file::of_ring(&config.node.data_dir, &ring.name, "partitions");
+        let Some(path) = path.filter(|_| ring.join) else { return Ok(None) };
         let key = config.kv.full_key(&ring.key);
-        let states = load(&path, &key).unwrap_or_else(|error| {
+        let loaded = match load(&path, &key) {
+            Err(source) if state_file::may_pass(&source) => return Err(Unavailable { path, source }),
+            loaded => loaded,
+        };
+        let states = loaded.unwrap_or_else(|error| {
             let text = format!(
                 "cannot read the states of this node's partitions in ring {}: {error}. If the ring has lost them too, \
                  the partitions become ACTIVE. Check them with `annulus partitions`",
@@ -53,7 +62,7 @@ impl PartitionsFile {
             let _ = state_file::keep_unreadable(&path);
             SavedPartitions::default()
         });
-        Some(Self { path, key, latest: Mutex::new(states.clone()), written: Mutex::new(states) })
+        Ok(Some(Self { path, key, latest: Mutex::new(states.clone()), written: Mutex::new(states) }))
     }
 
     /// Returns `true` if the file lacks the latest states.
@@ -85,6 +94,6 @@ fn load(path: &Path, key: &str) -> io::Result<SavedPartitions> {
     if !path.try_exists()? {
         return Ok(SavedPartitions::default());
     }
-    let content: Content = serde_json::from_str(&text_file::read(path, MAX_SIZE).map_err(io::Error::other)?)?;
+    let content: Content = serde_json::from_str(&state_file::read(path, MAX_SIZE)?)?;
     Ok(if content.key == key { content.states } else { SavedPartitions::default() })
 }
