@@ -2,6 +2,8 @@
 //!
 //! If an update fails, the old file is stale and the next start would trust it. A full disk rejects new files but still
 //! allows a rename or at least a removal, so a stale file can be moved out of the way.
+//!
+//! A path may be a symbolic link to another volume. The link stays, and each operation applies to its [`target`].
 
 mod directory;
 mod sentinel;
@@ -15,6 +17,9 @@ use annulus_core::text::TextError;
 pub(crate) use self::directory::{Directory, Native};
 pub(crate) use self::sentinel::Sentinel;
 
+/// Maximum length of a chain of symbolic links, as in Linux.
+const MAX_LINKS: usize = 40;
+
 /// Returns the path of a ring's file in the data directory, or `None` if there is no such directory.
 pub(crate) fn of_ring(data_dir: &str, ring: &str, extension: &str) -> Option<PathBuf> {
     // A ring's name may contain characters that a file name cannot.
@@ -24,6 +29,31 @@ pub(crate) fn of_ring(data_dir: &str, ring: &str, extension: &str) -> Option<Pat
     };
     let name: String = ring.bytes().map(encode).collect();
     (!data_dir.is_empty()).then(|| Path::new(data_dir).join(format!("{name}.{extension}")))
+}
+
+/// Returns the path that `file` leads to through symbolic links. No file needs to exist there.
+///
+/// # Errors
+/// Fails if the system does not follow the link, or if the target is not a regular file, such as `/dev/null`.
+fn target(file: &Path) -> io::Result<PathBuf> {
+    let mut path = file.to_owned();
+    for _ in 0..=MAX_LINKS {
+        if !path.is_symlink() {
+            return Ok(path);
+        }
+        // This also applies the system's rules for other users' links in shared directories.
+        match fs::metadata(&path) {
+            Ok(found) if !found.is_file() => return Err(io::Error::other("the link does not lead to a regular file")),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => path = path.with_file_name(fs::read_link(&path)?),
+        }
+    }
+    Err(io::Error::other("too many symbolic links"))
+}
+
+/// Returns the [`target`] of `file`, or `file` itself if it is an unusable link. Use it to place related files.
+pub(crate) fn location(file: &Path) -> PathBuf {
+    target(file).unwrap_or_else(|_| file.to_owned())
 }
 
 /// Reads a file of at most `limit` bytes, and preserves the system's error for [`may_pass`].
@@ -57,6 +87,7 @@ pub(crate) struct Unavailable {
 /// # Errors
 /// Returns the I/O error. If the write or the rename failed, the old file is still in place.
 pub(crate) fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
+    let file = &target(file)?;
     let temporary = with_suffix(file, ".tmp");
     let written = write(&temporary, bytes).and_then(|()| fs::rename(&temporary, file));
     if let Err(error) = written {
@@ -90,6 +121,7 @@ fn write(temporary: &Path, bytes: &[u8]) -> io::Result<()> {
 /// # Errors
 /// Returns the I/O error if the file cannot be renamed, removed or truncated.
 pub(crate) fn set_aside(file: &Path) -> io::Result<()> {
+    let file = &target(file)?;
     match fs::rename(file, aside(file)) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -109,6 +141,7 @@ pub(crate) fn keep_unreadable(file: &Path) -> io::Result<Option<PathBuf>> {
     if !fs::metadata(file).is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0) {
         return Ok(None);
     }
+    let file = &target(file)?;
     let mut kept = with_suffix(file, ".unreadable");
     let mut number = 1;
     while kept.exists() {
@@ -124,15 +157,16 @@ pub(crate) fn was_set_aside(file: &Path) -> bool {
 }
 
 fn sentinel(file: &Path) -> Sentinel {
-    Sentinel::at(with_suffix(file, ".saved"))
+    Sentinel::at(with_suffix(&location(file), ".saved"))
 }
 
 /// Returns the path that a stale file is renamed to.
 pub(crate) fn aside(file: &Path) -> PathBuf {
-    with_suffix(file, ".outdated")
+    with_suffix(&location(file), ".outdated")
 }
 
-fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
+/// Appends `suffix` to a file's name.
+pub(crate) fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(suffix);
     name.into()
@@ -195,6 +229,32 @@ mod tests {
         for path in [file.join("below"), file, directory.path().join("absent"), directory.path().to_owned()] {
             assert!(!may_pass(&read(&path, 10).unwrap_err()), "{path:?}");
         }
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn every_operation_keeps_a_chain_of_links() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("link");
+        let volume = directory.path().join("volume");
+        fs::create_dir(&volume).unwrap();
+        std::os::unix::fs::symlink("second", &file).unwrap();
+        std::os::unix::fs::symlink("volume/state", directory.path().join("second")).unwrap();
+
+        replace(&file, b"one").unwrap();
+        set_aside(&file).unwrap();
+        assert!(was_set_aside(&file));
+        replace(&file, b"two").unwrap();
+        assert_eq!(keep_unreadable(&file).unwrap(), Some(volume.join("state.unreadable")));
+        replace(&file, b"three").unwrap();
+        assert_eq!(names(&volume), ["state", "state.unreadable"]);
+        assert_eq!(names(directory.path()), ["link", "second", "volume"]);
+        assert_eq!(fs::read(&file).unwrap(), b"three");
+
+        let to_directory = directory.path().join("to-directory");
+        std::os::unix::fs::symlink("volume", &to_directory).unwrap();
+        assert!(replace(&to_directory, b"one").is_err() && set_aside(&to_directory).is_err());
+        assert!(to_directory.is_symlink() && volume.is_dir());
     }
 
     #[cfg(target_os = "linux")]

@@ -17,7 +17,7 @@ use super::identity::{Fingerprint, Identity};
 use super::opening::{builder, guarded, is_damage, open_checked, open_read_only};
 use super::tables;
 use super::trace::Trace;
-use crate::config::state_file::Directory as _;
+use crate::config::state_file::{self, Directory as _};
 use crate::env::device::Device;
 
 /// The unit in which a file is copied. Blocks of zeros are skipped.
@@ -53,12 +53,13 @@ struct Open {
 }
 
 impl ValueFile {
-    pub(crate) fn new(path: PathBuf, device: Arc<dyn Device>) -> Self {
-        let failed_sync = Arc::new(FailedSync::of(&path));
+    /// If `path` is a symbolic link, its target is used, and only the markers stay beside the link.
+    pub(crate) fn new(path: &Path, device: Arc<dyn Device>) -> Self {
+        let failed_sync = Arc::new(FailedSync::of(path));
         Self {
-            trace: Trace::of(&path),
+            trace: Trace::of(path),
             size: Arc::default(),
-            path,
+            path: state_file::location(path),
             device,
             failed_sync,
             expected: Expected::Anything,

@@ -19,7 +19,7 @@ use crate::env::Env;
 
 pub(super) fn start_disk(spawner: &Spawner, config: &Config, env: &Env, gossip: &Addr<Gossip>) -> DiskLink {
     let path = Path::new(&config.node.data_dir).join(VALUES_FILE);
-    let file = ValueFile::new(path.clone(), device_of(env));
+    let file = ValueFile::new(&path, device_of(env));
     let primary = if config.kv.store_name() == StoreKind::Memberlist { Primary::Gossip } else { Primary::Central };
     DiskLink {
         unsaved: Trace::of(&path).read(env.now()),

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-use crate::config::{Config, ConfigProblem};
+use crate::config::{Config, ConfigProblem, state_file};
 
 /// Number of attempts to take a lock. With the pauses between them, they take two seconds. Retrying is needed because a
 /// node that this process has just dropped may still hold the lock.
@@ -127,7 +127,7 @@ fn configured_locks(config: &Config) -> Vec<Lock> {
     }
     for (index, ring) in config.rings.iter().enumerate().filter(|(_, ring)| ring.join) {
         if !ring.tokens_file_path.is_empty() {
-            let path = format!("{}.lock", ring.tokens_file_path).into();
+            let path = state_file::with_suffix(&state_file::location(Path::new(&ring.tokens_file_path)), ".lock");
             locks.push(Lock { setting: format!("rings[{index}].tokens_file_path"), path, creates_directory: false });
         }
     }

@@ -69,3 +69,28 @@ fn after_a_loss_an_export_fails_and_an_import_reaches_the_disk() {
     agent.text(&["kv", "export"]);
     assert!(!is_unknown());
 }
+
+#[test]
+fn files_that_are_symbolic_links_are_written_to_their_volume() {
+    let directory = tempfile::tempdir().unwrap();
+    let volume = tempfile::tempdir().unwrap();
+    let names = ["values.redb", "tokens"];
+    for name in names {
+        std::os::unix::fs::symlink(volume.path().join(name), directory.path().join(name)).unwrap();
+    }
+    let config = format!(
+        "node: {{ id: only, address: '127.0.0.1:9095', data_dir: '{0}' }}\n\
+         rings: [{{ name: r, replication_factor: 1, min_ready_duration: 0s, tokens_file_path: '{0}/tokens' }}]\n\
+         memberlist: {{ bind_addr: [127.0.0.1], bind_port: 0, durable: true }}\n\
+         http: {{ listen: '127.0.0.1:0' }}\n",
+        directory.path().display()
+    );
+    let agent = Agent::start_with(&config, &[]);
+    agent.text(&["kv", "put", "--raw", "annulus/kv/a", "v", "--disks", "1"]);
+    agent.eventually(&["members", "--output", "json"], |_| volume.path().join("tokens").exists());
+
+    for name in names {
+        assert!(directory.path().join(name).is_symlink() && volume.path().join(name).is_file(), "{name}");
+    }
+    assert!(volume.path().join("tokens.lock").exists());
+}
