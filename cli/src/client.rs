@@ -1,17 +1,17 @@
 //! The HTTP client for commands that query a running node.
 
 pub(crate) mod connection;
+pub(crate) mod discovery;
 mod envelope;
 mod events;
 pub(crate) mod retries;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use annulus::http::types::{Failure, Index, MemberState, MembershipStatus};
+use annulus::http::types::Failure;
 use annulus_core::guide::placeholders::restore_names;
 use anyhow::{Context, bail};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -48,8 +48,9 @@ pub(crate) struct NodeArgs {
     )]
     node: Vec<String>,
 
-    /// Also query every live member known to the nodes given with --node. For read-only commands: the admin token is
-    /// sent only to nodes given with --node. For `migrate resolve`, select every key that differs instead.
+    /// Also query every live member known to the nodes given with --node, and report those that cannot be queried. For
+    /// read-only commands: the admin token is sent only to nodes given with --node. For `migrate resolve`, select every
+    /// key that differs instead.
     #[arg(long, global = true)]
     all: bool,
 
@@ -160,37 +161,6 @@ impl NodeArgs {
     /// Returns whether the options select more than one node.
     pub(crate) fn is_fleet(&self) -> bool {
         self.all || self.node.len() > 1
-    }
-
-    /// Returns clients for a read-only command: the nodes in `--node` and, with `--all`, their live members.
-    pub(crate) async fn read_clients(&self) -> anyhow::Result<Vec<Client>> {
-        self.discover_clients(true).await
-    }
-
-    /// Like [`Self::read_clients`], but `--all` adds no observers.
-    pub(crate) async fn participant_clients(&self) -> anyhow::Result<Vec<Client>> {
-        self.discover_clients(false).await
-    }
-
-    async fn discover_clients(&self, with_observers: bool) -> anyhow::Result<Vec<Client>> {
-        let mut clients = self.named_clients()?;
-        if !self.all {
-            return Ok(clients);
-        }
-        let mut known = BTreeSet::new();
-        let mut urls = BTreeMap::new();
-        for client in &clients {
-            known.insert(client.get::<Index>("/").await?.name.clone());
-            let members = client.get::<MembershipStatus>("/api/v1/members").await?;
-            let live = members.members.iter().filter(|member| member.state == MemberState::Alive);
-            let live = live.filter(|member| with_observers || !members.observers.contains(&member.name));
-            urls.extend(live.filter_map(|member| Some((member.name.clone(), member.api.clone()?))));
-        }
-        for (_, url) in urls.into_iter().filter(|(name, _)| !known.contains(name)) {
-            // Any gossip member can announce any URL, so the admin token is never sent to one.
-            clients.push(Client { token: None, ..self.client_for(&url)? });
-        }
-        Ok(clients)
     }
 
     /// Returns clients for a command that changes nodes. Rejects `--all`.

@@ -10,6 +10,7 @@ use clap::Subcommand;
 use reqwest::StatusCode;
 use serde_json::{Map, Value, json};
 
+use crate::client::discovery::{self, Selection};
 use crate::client::{Client, NodeArgs, NodeError};
 use crate::output::log::print_stderr;
 use crate::output::{Format, compact_json, escape};
@@ -59,11 +60,13 @@ impl DebugCommand {
         let Self::Bundle { file } = self;
         let taken = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         let path = file.unwrap_or_else(|| format!("annulus-debug-{}.jsonl", taken.replace(':', "")).into());
-        let clients = target.read_clients().await?;
+        let Selection { clients, unreached } = target.select().await?;
         let printed = path.as_os_str() == "-";
         let mut file: Box<dyn Write> = if printed { Box::new(std::io::stdout()) } else { Box::new(create(&path)?) };
-        writeln!(file, "{}", json!({ "annulus": env!("CARGO_PKG_VERSION"), "taken": taken, "nodes": clients.len() }))?;
-        let mut silent = Vec::new();
+        let version = env!("CARGO_PKG_VERSION");
+        let header = json!({ "annulus": version, "taken": taken, "nodes": clients.len(), "not_queried": unreached });
+        writeln!(file, "{}", compact_json(&header))?;
+        let mut silent: Vec<String> = unreached.iter().filter_map(|member| member.url.clone()).collect();
         let mut incomplete = 0;
         for client in &clients {
             let Fetched { answers, answered, refused } = fetch_all(client).await;
@@ -84,14 +87,15 @@ impl DebugCommand {
         if printed {
             // Standard output must contain only the bundle.
             silent.iter().for_each(|url| print_stderr(&format!("annulus: did not answer: {}", escape(url))));
-            return Ok(());
+            return discovery::require_none(&unreached);
         }
         let made = json!({ "file": path.display().to_string(), "nodes": clients.len(), "silent": silent });
         output.print(&made, || {
             let mut text = format!("{}: {}\n", path.display(), annulus_core::plural::count(clients.len(), "node"));
             silent.iter().for_each(|url| text += &format!("did not answer: {}\n", escape(url)));
             text
-        })
+        })?;
+        discovery::require_none(&unreached)
     }
 }
 

@@ -14,6 +14,7 @@ use clap::Subcommand;
 use reqwest::Method;
 use serde::Serialize;
 
+use crate::client::discovery::{self, Selection};
 use crate::client::{ApiResponse, Client, FleetArgs, NodeArgs, segment};
 use crate::output::table::Table;
 use crate::output::{Format, cell, escape};
@@ -82,7 +83,10 @@ struct NodeKeys<'a> {
 impl KeysCommand {
     pub(crate) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<()> {
         let mut nodes = Vec::new();
-        let clients = if matches!(self, Self::List) { target.read_clients().await? } else { target.write_clients()? };
+        let Selection { clients, unreached } = match self {
+            Self::List => target.select().await?,
+            _ => Selection { clients: target.write_clients()?, unreached: Vec::new() },
+        };
         for client in clients {
             let response = client.get("/api/v1/keys").await?;
             nodes.push(Node { client, response });
@@ -125,7 +129,8 @@ impl KeysCommand {
             verify_incoming: response.verify_incoming,
             verify_outgoing: response.verify_outgoing,
         });
-        output.print(&KeysOutput { nodes: shown.collect() }, || text(&nodes))
+        output.print(&KeysOutput { nodes: shown.collect() }, || text(&nodes))?;
+        discovery::require_none(&unreached)
     }
 }
 

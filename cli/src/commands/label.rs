@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use clap::Subcommand;
 use serde::Serialize;
 
+use crate::client::discovery::Selection;
 use crate::client::{ApiResponse, Client, NodeArgs, encode};
 use crate::output::table::Table;
 use crate::output::{Format, cell, escape};
@@ -61,8 +62,16 @@ impl FleetPlan {
     async fn query(target: &NodeArgs, mut to: Option<String>) -> anyhow::Result<Self> {
         let mut plans = BTreeMap::new();
         let mut members = BTreeSet::new();
+        let Selection { clients, unreached } = target.select().await?;
         let mut failed = BTreeMap::new();
-        for (position, client) in target.read_clients().await?.iter().enumerate() {
+        for member in unreached {
+            members.insert(member.name.clone());
+            // The probes cover a member without an API, such as Mimir, in every step but the last.
+            if member.url.is_some() {
+                failed.insert(member.name, member.reason);
+            }
+        }
+        for (position, client) in clients.iter().enumerate() {
             match node_plan(client, to.as_deref()).await {
                 Ok(NodePlan { name, plan, peers }) => {
                     // All nodes plan for the same label, by default that of the first.
@@ -173,6 +182,10 @@ fn plan(FleetPlan { plan: answer, pending, not_checked }: &FleetPlan) -> String 
     if !pending.is_empty() {
         let others = if not_checked.is_empty() { "" } else { ", and possibly on members that were not checked" };
         table.row(["needed on".to_owned(), cell(format!("{}{others}", pending.join(", ")))]);
+    }
+    if !pending.is_empty() && !not_checked.is_empty() {
+        let names: Vec<&str> = not_checked.iter().map(String::as_str).collect();
+        table.row(["only probed".to_owned(), cell(names.join(", "))]);
     }
     table.row(["verdict".to_owned(), verdict.to_owned()]);
     for (name, reason) in &answer.in_the_way {

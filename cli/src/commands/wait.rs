@@ -11,6 +11,7 @@ use annulus_core::migration::gate_table::blocks_flip;
 use clap::Args;
 use serde::Serialize;
 
+use crate::client::discovery::Selection;
 use crate::client::{ApiResponse, Client, NodeArgs};
 use crate::output::log::print_stderr;
 use crate::output::{Format, escape};
@@ -109,10 +110,12 @@ impl Wait {
         let began = Instant::now();
         let mut told = Vec::new();
         loop {
-            let missing = match target.read_clients().await {
-                Ok(clients) => {
+            let missing = match target.select().await {
+                Ok(Selection { clients, unreached }) => {
                     self.check_custom_stores(&clients).await?;
-                    self.missing(&clients).await
+                    let mut missing = self.missing(&clients).await;
+                    missing.extend(unreached.iter().map(ToString::to_string));
+                    missing
                 }
                 Err(error) => vec![format!("{error:#}")],
             };

@@ -70,6 +70,38 @@ async fn status_names_a_member_that_advertises_the_address_of_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_names_the_members_that_it_cannot_query_and_fails() {
+    let mut fleet = Fleet::empty(|_, config| config.rings.clear());
+    let first = serve(&mut fleet, 1, |_| {}).await;
+    let second = serve(&mut fleet, 2, |config| config.memberlist.randomize_node_name = true).await;
+    let url = api(&second, &id(1)).await;
+    let copied = api(&first, second.gossip_name()).await;
+    // Neither the named node nor a discovered one needs its id as its member name.
+    for node in [&url, &copied] {
+        let output = annulus(&["keys", "list", "--all", "--output", "json", "--node", node]).await;
+        let listed: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(output.status.success() && listed["nodes"].as_array().unwrap().len() == 2, "{output:?}");
+    }
+
+    serve(&mut fleet, 3, |config| config.http.advertise.clone_from(&copied)).await;
+    fleet.add(4).await;
+    api(&first, &id(3)).await;
+    until("all four are members", async || members(&first).await.members.len() == 4).await;
+    for command in ["wait --for members=4 --timeout 0s", "keys list", "debug bundle --file -", "label plan"] {
+        let arguments: Vec<_> = command.split(' ').chain(["--all", "--node", &url]).collect();
+        let output = annulus(&arguments).await;
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let names = |member: &str| ["was not queried", "blocked by"].iter().any(|part| has_line(&text, member, part));
+        assert!(output.status.code() == Some(1) && names("node-3") && names("node-4"), "{command}: {text}");
+    }
+    fleet.stop().await;
+}
+
+fn has_line(text: &str, member: &str, part: &str) -> bool {
+    text.lines().any(|line| line.contains(member) && line.contains(part))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_states_what_another_node_waits_for() {
     let mut fleet = Fleet::empty(|_, config| config.rings[0].replication_factor = 1);
     serve(&mut fleet, 1, |_| {}).await;

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::guided::with_next_steps;
 use super::progress;
+use crate::client::discovery::Selection;
 use crate::client::{ApiResponse, Client, FleetArgs, NodeArgs, NodeError};
 use crate::output::table::Table;
 use crate::output::{Format, cell, escape, rollback};
@@ -46,9 +47,10 @@ pub(crate) async fn run(
     output: Format,
 ) -> anyhow::Result<ExitCode> {
     let mut nodes: Vec<ApiResponse<Preflight>> = Vec::new();
-    let mut silent = Vec::new();
-    let clients = target.participant_clients().await?;
-    let alone = clients.len() == 1;
+    let Selection { clients, unreached } = target.select_participants().await?;
+    // The gate `others` names the members without an API, because the operator may have checked those separately.
+    let mut silent: Vec<_> = unreached.iter().filter(|member| member.url.is_some()).map(ToString::to_string).collect();
+    let alone = clients.len() == 1 && silent.is_empty();
     let mut answered = Vec::new();
     for client in &clients {
         match client.get(PATH).await {
