@@ -14,6 +14,9 @@ use serde_json::{Value, json};
 use crate::agents::{Cluster, WAIT_TIMEOUT};
 use crate::manifests::{SECRETS, kit, kustomization, load};
 
+/// The line of a kustomization for more than one pod in each zone.
+const SCALED: &str = "components: [deploy/kubernetes/scaled]";
+
 /// Starts a control plane with volumes and six machines, two in each of three availability zones.
 async fn control_plane() -> Option<Kubernetes> {
     if std::env::var("ANNULUS_SOAK").as_deref() != Ok("whole") {
@@ -134,7 +137,7 @@ impl Installation {
     }
 
     fn change_image(&self, tag: &str) {
-        apply(&self.kubernetes, "default", "new", &format!("images: [{{ name: annulus, newTag: {tag} }}]"));
+        apply(&self.kubernetes, "default", "new", &format!("{SCALED}\nimages: [{{ name: annulus, newTag: {tag} }}]"));
     }
 
     fn set_budget(&self, unavailable: u8) {
@@ -169,6 +172,7 @@ async fn a_new_fleet_is_scaled_rolled_repaired_and_scaled_down() {
     let Some(kubernetes) = control_plane().await else { return };
     apply(&kubernetes, "default", "new", "");
     kubernetes.kubectl(&["scale", "statefulsets", "-l", "app.kubernetes.io/part-of=annulus", "--replicas=2"]);
+    apply(&kubernetes, "default", "new", SCALED);
     let mut fleet = Installation { kubernetes, agents: Cluster::new(&[]), broken: false };
     fleet.until_ready(6).await;
     let zones = placement(&fleet.kubernetes, "default", 6).await;
@@ -197,6 +201,7 @@ async fn a_new_fleet_is_scaled_rolled_repaired_and_scaled_down() {
     fleet.broken = false;
     fleet.finish_roll(roll).await;
 
+    apply(&fleet.kubernetes, "default", "new", "images: [{ name: annulus, newTag: third }]");
     fleet.kubernetes.kubectl(&["scale", "statefulset", "annulus-zone-a", "--replicas=1"]);
     fleet.until_ready(5).await;
     fleet.kubernetes.kubectl(&["wait", "pod/annulus-zone-a-1", "--for=delete"]);

@@ -119,7 +119,7 @@ fn selectors_services_and_ports_are_consistent_in_every_kustomization() {
     assert!(kit.len() > 15, "{:?}", kit.keys());
     let components = kustomizations("Component");
     let with_component: Vec<_> = components.iter().map(|one| render_text(&shown_in_head(one)).unwrap()).collect();
-    assert_eq!(components, ["embedded", "namespace-label", "pinned-zones", "sidecar"]);
+    assert_eq!(components, ["embedded", "namespace-label", "pinned-zones", "scaled", "sidecar"]);
     for pod in with_component.iter().flat_map(|rendered| rendered.pods("10.0.0.5", &BTreeMap::from(SECRETS))) {
         // The header comment of the `embedded` component tells servers to read these files, so they must exist.
         let files = ["/etc/annulus/annulus.yaml", "/etc/annulus/store.yaml"];
@@ -159,7 +159,7 @@ fn selectors_services_and_ports_are_consistent_in_every_kustomization() {
                 listens(port, &port["targetPort"], &port["protocol"]);
             }
         }
-        for budget in rendered.of_kind("PodDisruptionBudget") {
+        for budget in rendered.of_kind("PodDisruptionBudget").filter(|one| !one["spec"]["selector"].is_null()) {
             selected(&budget["spec"]["selector"], budget);
         }
         let mut open = BTreeSet::new();
@@ -174,6 +174,26 @@ fn selectors_services_and_ports_are_consistent_in_every_kustomization() {
         }
         assert!(open.iter().eq(known.keys()), "{folder}: network policies do not match the container ports: {known:?}");
     }
+}
+
+#[test]
+fn budgets_keep_two_zones_at_one_pod_each_and_allow_one_eviction_when_scaled() {
+    let Some(kit) = kit() else { return };
+    let budgets = |rendered: &Rendered| -> Value {
+        let describe = |spec: &Value| {
+            let indexes = &spec["selector"]["matchExpressions"][0]["operator"];
+            json!({ "indexes": indexes, "min": spec["minAvailable"], "max": spec["maxUnavailable"] })
+        };
+        let specs = rendered.of_kind("PodDisruptionBudget").map(|budget| &budget["spec"]);
+        specs.filter(|spec| !spec["selector"].is_null()).map(describe).collect()
+    };
+    let unscaled = json!([{ "indexes": "In", "min": 2, "max": null }, { "indexes": "NotIn", "min": null, "max": 0 }]);
+    for (folder, rendered) in kit {
+        assert_eq!(budgets(rendered), unscaled, "{folder}");
+    }
+    let scaled = render_text(&shown_in_head("scaled")).unwrap();
+    assert_eq!(budgets(&scaled), json!([{ "indexes": null, "min": null, "max": 1 }]));
+    assert!(!restarts(&kit["base"], &scaled));
 }
 
 #[test]
