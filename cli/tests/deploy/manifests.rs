@@ -197,6 +197,20 @@ fn budgets_keep_two_zones_at_one_pod_each_and_allow_one_eviction_when_scaled() {
 }
 
 #[test]
+fn only_nodes_reach_the_message_ports_that_the_readme_names() {
+    let Some(rendered) = render_text(&shown_in_head("embedded")) else { return };
+    let readme = fs::read_to_string(root().join("deploy/README.md")).unwrap();
+    let nodes = json!([{ "podSelector": { "matchLabels": { "app.kubernetes.io/name": "annulus" } } }]);
+    for name in ["tcp-shards", "tcp-instances"] {
+        let rules = rendered.of_kind("NetworkPolicy").flat_map(|policy| policy["spec"]["ingress"].as_array().unwrap());
+        let opens = |rule: &&Value| rule["ports"].as_array().unwrap().iter().any(|port| port["port"] == name);
+        assert_eq!(rules.filter(opens).map(|rule| &rule["from"]).collect::<Vec<_>>(), [&nodes], "{name}");
+        let number = ports(templates(&rendered)[0])[&(name.to_owned(), "TCP".to_owned())];
+        assert!(readme.contains(&format!("| {number} |")), "{name}");
+    }
+}
+
+#[test]
 fn network_policies_admit_only_one_other_namespace() {
     let Some(kit) = kit() else { return };
     let monitoring = json!({ "matchLabels": { "kubernetes.io/metadata.name": "monitoring" } });

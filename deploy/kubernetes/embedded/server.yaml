@@ -12,3 +12,6 @@ spec:
           args: null
           ports:
             - { name: server, containerPort: 9095, protocol: TCP }
+            # The message ports, for `ShardingBuilder::listen` and `InstanceActorsBuilder::port`.
+            - { name: tcp-shards, containerPort: 7947, protocol: TCP }
+            - { name: tcp-instances, containerPort: 7948, protocol: TCP }
