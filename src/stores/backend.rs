@@ -28,6 +28,9 @@ pub(crate) use super::remote::custom::{StoreOptions, open};
 
 /// An error from a backend. Annulus reports the store as unavailable and assumes that a write may have been applied,
 /// unless the error is a [`Refusal`].
+///
+/// If the server limits its load, put `too many requests`, or the HTTP status 429 or 503, into the error's text. A
+/// migration then slows down all its writes, instead of retrying each key on its own.
 pub type BackendError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The future that a backend operation returns.

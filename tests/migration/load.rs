@@ -1,5 +1,6 @@
 //! The requests that a migration sends to its stores, in virtual time.
 
+mod rate_limits;
 mod server;
 
 use std::time::Duration;

@@ -7,6 +7,7 @@ use annulus::stores::backend::{
     Backend, BackendError, BackendFuture, Batch, Capabilities, Consistency, Refusal, Versioned,
 };
 use annulus::testing::MemoryBackend;
+use annulus_core::rate::{Rate, TokenBucket};
 use tokio::time::{Instant, sleep};
 
 pub(super) const PREFIX: &str = "values/";
@@ -26,6 +27,9 @@ pub(super) struct State {
     /// The number of requests for the migration record.
     pub(super) record_requests: usize,
     pub(super) rejects_every: Option<usize>,
+    /// The limit on all requests, including those for rings.
+    pub(super) rate: Option<Rate>,
+    bucket: TokenBucket,
     pub(super) is_forbidden: bool,
     pub(super) time_per_key: Duration,
     pub(super) time_per_listing: Duration,
@@ -37,8 +41,15 @@ impl Server {
         self.state.lock().unwrap()
     }
 
+    fn check_rate(&self) -> Result<(), BackendError> {
+        let state = &mut *self.state();
+        let is_admitted = state.rate.is_none_or(|rate| state.bucket.try_acquire(Instant::now().into_std(), rate));
+        if is_admitted { Ok(()) } else { Err("status 429".into()) }
+    }
+
     /// Counts a request. If it is for application values and is accepted, returns the time that `serve` gives it.
     fn admit(&self, keys: &[&str], serve: impl FnOnce(&mut State) -> Duration) -> Result<Duration, BackendError> {
+        self.check_rate()?;
         let mut state = self.state();
         state.record_requests += keys.iter().filter(|key| key.ends_with("/record")).count();
         if !keys.iter().any(|key| key.starts_with(PREFIX)) {
@@ -99,6 +110,9 @@ impl Backend for Server {
     }
 
     fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
-        self.store.delete_if(key, version)
+        Box::pin(async move {
+            self.check_rate()?;
+            self.store.delete_if(key, version).await
+        })
     }
 }

@@ -172,6 +172,16 @@ impl StoreError {
         matches!(self, Self::Unavailable { .. } | Self::Timeout { .. } | Self::Closed(_))
     }
 
+    /// Returns `true` if the store, or a proxy in front of it, rejected a request to limit its load. Every client
+    /// reports that in its reason: as HTTP status 429 or 503, or in etcd's words.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_overload(&self) -> bool {
+        let Self::Unavailable { reason, .. } = self else { return false };
+        let is_status = |word: &str| matches!(word.trim_matches(['(', ')', ':', ',']), "429" | "503");
+        reason.split(' ').any(is_status) || reason.to_ascii_lowercase().contains("too many requests")
+    }
+
     /// Converts an error from joining or comparing two values of `key`.
     #[doc(hidden)]
     pub fn of_value(key: &str, error: ValueError) -> Self {
@@ -203,5 +213,20 @@ impl StoreError {
             Some(source) => Self::Panicked { key, source },
             None => Self::Decode { key, reason: error.reason },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overload_is_recognised_by_its_status_and_not_by_a_key_or_port() {
+        let is_overload = |reason| StoreError::unavailable(StoreName::CONSUL, reason).is_overload();
+        assert!(is_overload("503 Service Unavailable: later"));
+        assert!(is_overload("mapped from HTTP status code 429"));
+        assert!(is_overload("etcdserver: too many requests"));
+        assert!(!is_overload("500 Internal Server Error: failed (write of \"429\")"));
+        assert!(!is_overload("cannot connect to consul:503"));
     }
 }

@@ -9,6 +9,12 @@
 //!
 //! A store may also fail for just one key with an error that looks like an outage, such as a timeout or status 500. If
 //! that recurs while the store acknowledges other keys, the error is treated as specific to that key.
+//!
+//! An [overload](StoreError::is_overload) always pauses the whole outbox. A delivery needs several requests in a row,
+//! and under a rate limit concurrent ones would each get only their first. The outbox therefore resumes with one
+//! delivery at a time, and allows one more after each success.
+//!
+//! Rings and shard tables are sent before application values, so that a backlog does not delay heartbeats.
 
 pub(crate) mod retractions;
 
@@ -112,6 +118,10 @@ impl Entry {
         self.lone_failures >= LONE_FAILURES
     }
 
+    fn is_membership(&self) -> bool {
+        self.delta.as_ref().is_some_and(is_membership)
+    }
+
     fn oldest(&self) -> Option<Stamp> {
         self.flight.as_ref().map(|flight| flight.oldest).or(self.waiting)
     }
@@ -126,6 +136,9 @@ impl Entry {
 /// Send order: fewest failed probes first, then oldest first.
 type SendOrder = (u32, u64);
 
+/// Entries that can be sent now, in send order.
+type Ready = SharedMap<(SendOrder, Arc<str>), ()>;
+
 /// The outcome of one delivery attempt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Flushed {
@@ -139,18 +152,20 @@ pub(crate) struct Flushed {
 
 /// See the [module documentation](self).
 ///
-/// The `ready`, `delayed` and `oldest` indexes are updated with every change, so no query scans all entries.
+/// The indexes of the entries are updated with every change, so no query scans all entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox {
     pub(crate) retractions: Retractions,
     entries: SharedMap<Arc<str>, Entry>,
-    /// Entries that can be sent now, in send order.
-    ready: SharedMap<(SendOrder, Arc<str>), ()>,
+    ready_membership: Ready,
+    ready_values: Ready,
     /// Entries waiting for a retry, by retry time.
     delayed: SharedMap<(Instant, Arc<str>), ()>,
     /// The oldest unacknowledged write of each entry, by position.
     oldest: SharedMap<(u64, Arc<str>), Instant>,
     in_flight: usize,
+    /// The number by which the last overload still lowers [`MAX_IN_FLIGHT`].
+    withheld: usize,
     failures: u32,
     retry_at: Option<Instant>,
     had_outage: bool,
@@ -168,7 +183,7 @@ impl Outbox {
 
     /// Returns whether more writes are waiting than can be sent at once.
     pub(crate) fn has_backlog(&self) -> bool {
-        self.ready.len() >= MAX_IN_FLIGHT
+        self.ready_membership.len() + self.ready_values.len() >= MAX_IN_FLIGHT
     }
 
     /// Returns when the oldest unacknowledged write was queued.
@@ -294,7 +309,7 @@ impl Outbox {
         }
         match (entry.send_order(), entry.retry_at) {
             (Some(_), Some(at)) => _ = self.delayed.insert((at, key.clone()), ()),
-            (Some(send_order), None) => _ = self.ready.insert((send_order, key.clone()), ()),
+            (Some(send_order), None) => _ = self.ready_for(entry).insert((send_order, key.clone()), ()),
             (None, _) => {}
         }
     }
@@ -305,14 +320,28 @@ impl Outbox {
         }
         match (entry.send_order(), entry.retry_at) {
             (Some(_), Some(at)) => _ = self.delayed.remove(&(at, key.clone())),
-            (Some(send_order), None) => _ = self.ready.remove(&(send_order, key.clone())),
+            (Some(send_order), None) => _ = self.ready_for(entry).remove(&(send_order, key.clone())),
             (None, _) => {}
         }
     }
 
+    fn ready_for(&mut self, entry: &Entry) -> &mut Ready {
+        if entry.is_membership() { &mut self.ready_membership } else { &mut self.ready_values }
+    }
+
+    /// Returns the key to send next.
+    ///
+    /// The oldest goes first, so that a busy key does not starve others. During an outage, failed probes move even a
+    /// ring back, because the key itself may cause the timeouts, for example a large value on a slow link.
+    fn next_key(&self) -> Option<Arc<str>> {
+        let firsts = [&self.ready_membership, &self.ready_values].into_iter().filter_map(Ready::first);
+        let next = firsts.min_by_key(|(((probes, _), _), ())| if self.failures > 0 { *probes } else { 0 });
+        next.map(|((_, key), ())| key.clone())
+    }
+
     /// Starts the next delivery under the ID `task`, if one can be sent now.
     pub(crate) fn start(&mut self, task: TaskId, now: Instant) -> Option<Started> {
-        let limit = if self.failures > 0 { 1 } else { MAX_IN_FLIGHT };
+        let limit = if self.failures > 0 { 1 } else { MAX_IN_FLIGHT - self.withheld };
         if self.in_flight >= limit || self.retry_at.is_some_and(|at| at > now) {
             return None;
         }
@@ -320,9 +349,7 @@ impl Outbox {
             let key = key.clone();
             self.change(&key, |entry| entry.retry_at = None);
         }
-        // Oldest first, so that a busy key does not starve others. Failed probes move a key back, because the key
-        // itself may cause the timeouts, for example a large value on a slow link.
-        let key = self.ready.first().map(|((_, key), ())| key.clone())?;
+        let key = self.next_key()?;
         let started = self.change(&key, |entry| {
             let oldest = entry.waiting.take()?;
             let (work, newest) = match (entry.delete.take(), entry.delta.take()) {
@@ -359,10 +386,11 @@ impl Outbox {
         self.acknowledged += u64::from(error.is_none());
         let acknowledged = self.acknowledged;
         let mut outage = error.is_some_and(StoreError::is_outage);
+        let is_overload = error.is_some_and(StoreError::is_overload);
         let mut alone = false;
         let flight = self.change(key, |entry| {
             let flight = entry.flight.take()?;
-            if outage {
+            if outage && !is_overload {
                 let others_succeeded = entry.failed_at.replace(acknowledged).is_some_and(|at| at < acknowledged);
                 entry.lone_failures = entry.lone_failures.saturating_add(others_succeeded.into());
                 alone = entry.fails_alone();
@@ -383,7 +411,9 @@ impl Outbox {
                 }
                 Some(error) => {
                     entry.requeue(flight.clone(), now);
-                    if outage {
+                    if is_overload && entry.is_membership() {
+                        entry.probes = 0;
+                    } else if outage {
                         entry.probes = entry.probes.saturating_add(1);
                     } else {
                         entry.failures = entry.failures.saturating_add(1);
@@ -398,13 +428,21 @@ impl Outbox {
             }
             Some(flight)
         })?;
+        let mut done = Flushed { up_to: flight.newest, since: flight.oldest.at, recovered: false };
+        if is_overload {
+            self.withheld = MAX_IN_FLIGHT - 1;
+        }
+        // A delivery that began before an overload does not end its pause.
+        if !outage && self.withheld == MAX_IN_FLIGHT - 1 && self.retry_at.is_some_and(|at| at > now.mono) {
+            return Some(done);
+        }
         // A failure that is specific to one key neither shows nor rules out an outage.
         if !alone {
             self.outage = error.filter(|_| outage).map(ToString::to_string);
         }
-        let mut done = Flushed { up_to: flight.newest, since: flight.oldest.at, recovered: false };
         match error {
             None => {
+                self.withheld = self.withheld.saturating_sub(1);
                 self.failures = 0;
                 self.retry_at = None;
                 if self.had_outage && self.entries.is_empty() {
