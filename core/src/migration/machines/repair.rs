@@ -35,6 +35,9 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between routine visits for each node in the fleet, which limits a fleet to 50 a second.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(20);
 
+/// For how long a report announces delayed deletes, in seconds. A node renews it after a third of that.
+const DELETES_LIFETIME: i64 = 60;
+
 /// Work that waits for the next visit.
 #[derive(Debug)]
 pub(crate) enum Request {
@@ -66,6 +69,8 @@ pub(crate) struct Repair {
     permit: Permit,
     /// See [`Report::since`].
     since: i64,
+    /// See [`Report::deletes_until`].
+    deletes_until: Option<i64>,
     /// The earliest time of the next tick. `None` unless the last visit read both stores: a tick by a node that does
     /// not know the highest count could hide a restore.
     tick_at: Option<Instant>,
@@ -213,11 +218,22 @@ impl Repair {
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
 
+    /// Reports delayed deletes, so that other nodes do not mistake their keys for data that the primary has lost.
+    fn announce_deletes(&mut self, shared: &Shared, now: Now) {
+        let until = now.unix_secs().saturating_add(DELETES_LIFETIME);
+        let is_due = self.deletes_until.is_none_or(|last| until.abs_diff(last) >= DELETES_LIFETIME.unsigned_abs() / 3);
+        if is_due && shared.durable.mirror && shared.durable.outbox[shared.other().index()].delays_deletes(now.mono) {
+            self.deletes_until = Some(until);
+            self.due = Some(now.mono);
+        }
+    }
+
     /// Advances the visit, or starts one that is due. `all_report` tells whether every live node has a report.
     pub(crate) fn step(&mut self, shared: &mut Shared, all_report: impl Fn(&Shared) -> bool, now: Now) {
         if self.is_leaving {
             return;
         }
+        self.announce_deletes(shared, now);
         if let Some(visit) = self.visit.take_if(|_| shared.requests.is_idle(Requester::Record)) {
             self.end_round(shared, visit, &all_report, now);
         }
@@ -260,7 +276,12 @@ impl Repair {
                 store: shared.config.name(side),
                 known,
                 node: shared.config.own.clone(),
-                report: Report { at: now.unix_secs(), since: self.since, primary: shared.primary_name() },
+                report: Report {
+                    at: now.unix_secs(),
+                    since: self.since,
+                    primary: shared.primary_name(),
+                    deletes_until: self.deletes_until,
+                },
                 notes: Notes { stop: shared.durable.record.must_stop, ..notes },
                 ticks,
                 now,

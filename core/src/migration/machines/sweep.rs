@@ -75,6 +75,8 @@ pub(crate) struct Sweep {
 struct Current {
     run: Run,
     circumstances: Circumstances,
+    /// The Unix second in which the sweep began.
+    began_at: i64,
     stops: u64,
     /// The number of data losses that were recorded when the sweep began. If a store loses data again, the keys read
     /// so far no longer show that the stores are equal.
@@ -201,6 +203,7 @@ impl Sweep {
         self.current = Some(Current {
             run: Run::start(shared, circumstances.all_report, heard_since, self.findings()),
             circumstances,
+            began_at: now.unix_secs(),
             stops: shared.durable.record.stops(),
             losses: shared.durable.record.losses,
             requested: std::mem::take(&mut self.requested),
@@ -239,7 +242,7 @@ impl Sweep {
     /// Ends the sweep with this number. Returns the requests that it answers.
     pub(crate) fn end(&mut self, shared: &Shared, number: u64, now: Now) -> Vec<u64> {
         let Some(current) = self.current.take_if(|_| number == self.started) else { return Vec::new() };
-        let findings = current.run.findings;
+        let mut findings = current.run.findings;
         let circumstances = current.circumstances;
         self.follows_flip &= findings.differing.values().any(is_left_behind);
         let is_equal = findings.differing.is_empty() && findings.unreadable.is_empty();
@@ -248,6 +251,11 @@ impl Sweep {
         let reads = (findings.size() + overhead).saturating_mul(circumstances.nodes);
         let is_repairing = findings.differing.values().any(|finding| finding.is_repaired);
         self.sweep_by(shared, now.mono + if is_repairing { period } else { period.max(pause(reads)) });
+        // This follows the scheduling, because earlier sweeps would only compete with the deletes for the store.
+        let has_queued_deletes = shared.durable.record.known.has_queued_deletes(&shared.config.own, current.began_at);
+        for finding in findings.differing.values_mut().filter(|finding| finding.is_extra_key()) {
+            finding.is_repaired = shared.durable.mirror && has_queued_deletes;
+        }
         self.awaited.take_if(|awaited| *awaited <= number);
         // Repair has resumed since, which does not change the circumstances.
         if findings.has_ignored_empty && !shared.durable.record.known.is_stopped() {

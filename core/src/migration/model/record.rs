@@ -53,6 +53,9 @@ pub(crate) struct Report {
     /// When the node last started, flipped or began to mirror, in Unix milliseconds, or [`LEFT`].
     pub(crate) since: i64,
     pub(crate) primary: StoreName,
+    /// The Unix second until which the node may have deletes queued for the secondary. Added in format 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) deletes_until: Option<i64>,
 }
 
 impl Report {
@@ -93,6 +96,11 @@ impl Record {
     /// Returns whether the report of a node that has not left is still within its lifetime.
     pub(crate) fn is_current(&self, now: Now) -> bool {
         self.present().any(|report| now.unix_secs().saturating_sub(report.at) < REPORT_LIFETIME)
+    }
+
+    /// Returns whether a node other than `own` may have had deletes queued since the Unix second `start`.
+    pub(crate) fn has_queued_deletes(&self, own: &str, start: i64) -> bool {
+        self.nodes.iter().any(|(node, report)| node != own && report.deletes_until >= Some(start))
     }
 
     /// Returns the primary in the latest report, even if its node has left.

@@ -35,6 +35,9 @@ use crate::shared_map::SharedMap;
 /// Maximum concurrent tasks while the store is reachable.
 const MAX_IN_FLIGHT: usize = 64;
 
+/// The age of the oldest write from which an outbox counts as delayed.
+const DELAYED_AFTER: Duration = Duration::from_secs(1);
+
 /// Retry delay for a value that the store rejected as too large.
 const TOO_LARGE_RETRY: Duration = Duration::from_secs(300);
 
@@ -122,6 +125,10 @@ impl Entry {
         self.delta.as_ref().is_some_and(is_membership)
     }
 
+    const fn deletes(&self) -> bool {
+        self.delete.is_some() || matches!(self.flight, Some(InFlight { work: Work::Delete(_), .. }))
+    }
+
     fn oldest(&self) -> Option<Stamp> {
         self.flight.as_ref().map(|flight| flight.oldest).or(self.waiting)
     }
@@ -163,6 +170,8 @@ pub(crate) struct Outbox {
     delayed: SharedMap<(Instant, Arc<str>), ()>,
     /// The oldest unacknowledged write of each entry, by position.
     oldest: SharedMap<(u64, Arc<str>), Instant>,
+    /// The number of entries with a queued or in-flight delete.
+    deleting: usize,
     in_flight: usize,
     /// The number by which the last overload still lowers [`MAX_IN_FLIGHT`].
     withheld: usize,
@@ -250,8 +259,12 @@ impl Outbox {
 
     /// Returns whether a delete of the key is queued or in flight.
     pub(crate) fn deletes(&self, key: &str) -> bool {
-        let flies = |entry: &Entry| matches!(entry.flight, Some(InFlight { work: Work::Delete(_), .. }));
-        self.entries.get(key).is_some_and(|entry| entry.delete.is_some() || flies(entry))
+        self.entries.get(key).is_some_and(Entry::deletes)
+    }
+
+    /// Returns whether the outbox is delayed and holds a delete.
+    pub(crate) fn delays_deletes(&self, now: Instant) -> bool {
+        self.deleting > 0 && self.oldest().is_some_and(|oldest| oldest + DELAYED_AFTER <= now)
     }
 
     /// Merges `delta` into the key's queued delta.
@@ -304,6 +317,7 @@ impl Outbox {
     }
 
     fn index(&mut self, key: &Arc<str>, entry: &Entry) {
+        self.deleting += usize::from(entry.deletes());
         if let Some(stamp) = entry.oldest() {
             self.oldest.insert((stamp.seq, key.clone()), stamp.at);
         }
@@ -315,6 +329,7 @@ impl Outbox {
     }
 
     fn unindex(&mut self, key: &Arc<str>, entry: &Entry) {
+        self.deleting = self.deleting.saturating_sub(entry.deletes().into());
         if let Some(stamp) = entry.oldest() {
             self.oldest.remove(&(stamp.seq, key.clone()));
         }

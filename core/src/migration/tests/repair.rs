@@ -1,12 +1,13 @@
 //! Tests when application values are repaired, with two cores on the same fake stores.
 
 use super::super::*;
+use super::fixtures::task;
 use super::rules::Harness;
 use super::stores::Stores;
 use super::world::{millis, mirror, secs, to};
 use crate::clock::Now;
 use crate::kv::StoreName;
-use crate::kv::{LwwSet, Value};
+use crate::kv::{LwwSet, StoreError, Value};
 
 struct Pair {
     nodes: [Harness; 2],
@@ -128,6 +129,42 @@ fn a_flip_stops_repair_until_all_nodes_are_back_and_the_stores_are_equal() {
     pair.put(Side::A, "k", "z");
     pair.run(60);
     assert_eq!(pair.entries("k"), "z/z");
+}
+
+#[test]
+fn a_delete_that_another_node_has_queued_is_reported_only_after_that_node_has_died() {
+    let mut pair = Pair::new();
+    pair.nodes.iter_mut().for_each(|node| node.runtime(to(StoreName::ETCD)));
+    pair.run(30);
+    let Pair { nodes: [reader, deleter], stores, .. } = &mut pair;
+    let is_reported =
+        |node: &Harness| node.core.problems(node.now).iter().any(|one| one.code == MigrationFault::OnlyInOtherStore);
+
+    deleter.input(Input::Op { id: OpId(1), key: "k".into(), kind: OpKind::Delete });
+    stores[Side::B].remove("k");
+    deleter.input(Input::OpDone { id: OpId(1), side: Side::B, result: Ok(OpEffect::Deleted) });
+    for _ in 0..200 {
+        let mut tasks = deleter.tasks();
+        while let Some((id, side, asked)) = tasks.pop() {
+            let result = match asked {
+                Task::Delete { .. } => Err(StoreError::unavailable(StoreName::CONSUL, "429 Too Many Requests")),
+                asked => Ok(stores.answer(side, &asked, deleter.now)),
+            };
+            deleter.task_done(id, result);
+            tasks.extend(deleter.out.iter().filter_map(task));
+        }
+        deleter.wait(secs(1));
+        reader.wait(secs(1));
+        stores.work(reader);
+        assert!(!is_reported(reader));
+    }
+    assert!(super::fixtures::closed(reader).contains(&"parity".into()));
+
+    for _ in 0..100 {
+        reader.wait(secs(1));
+        stores.work(reader);
+    }
+    assert!(is_reported(reader));
 }
 
 #[test]
