@@ -133,6 +133,24 @@ fn a_key_that_is_deleted_during_its_copy_does_not_return() {
     assert_eq!(fleet.copied(), 9);
 }
 
+#[test]
+fn a_key_that_is_deleted_before_every_node_mirrors_is_not_reported_as_lost() {
+    let fleet = Fleet::start(2, 10, "new", |config| {
+        if config.node.id.ends_with('1') {
+            config.runtime_config.file.clear();
+        }
+    });
+    let node = fleet.cluster.nodes().find(|node| !node.config().runtime_config.file.is_empty()).unwrap();
+    fleet.mirror();
+    fleet.cluster.advance(30 * SECOND);
+    fleet.cluster.run(fleet.old.store.delete(&format!("{PREFIX}3"))).unwrap();
+
+    fleet.cluster.advance(120 * SECOND);
+    assert_eq!(fleet.copied(), 10);
+    assert!(node.problems().iter().all(|problem| problem.code != "only_in_other_store"));
+    assert!(!node.preflight().unwrap().safe);
+}
+
 mod slow {
     use super::*;
 

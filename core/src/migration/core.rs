@@ -439,7 +439,7 @@ impl MultiCore {
                 Signal::CopyWanted(key) => self.repair.request(Request::Copy(key), now),
                 Signal::CopyDecided(key, permit) => self.backfill.decided(shared, &key, permit, now),
                 Signal::SweepEnded(number) => {
-                    self.parity.swept(self.sweep.end(shared, number, now), now);
+                    self.parity.swept(self.sweep.end(shared, &self.repair, number, now), now);
                     if let Some(findings) = self.sweep.findings() {
                         self.backfill.swept(findings);
                     }

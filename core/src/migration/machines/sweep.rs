@@ -77,6 +77,8 @@ struct Current {
     circumstances: Circumstances,
     /// The Unix second in which the sweep began.
     began_at: i64,
+    /// The digest of the record when the sweep began.
+    record_digest: u64,
     stops: u64,
     /// The number of data losses that were recorded when the sweep began. If a store loses data again, the keys read
     /// so far no longer show that the stores are equal.
@@ -204,6 +206,7 @@ impl Sweep {
             run: Run::start(shared, circumstances.all_report, heard_since, self.findings()),
             circumstances,
             began_at: now.unix_secs(),
+            record_digest: shared.durable.record.digest(),
             stops: shared.durable.record.stops(),
             losses: shared.durable.record.losses,
             requested: std::mem::take(&mut self.requested),
@@ -240,7 +243,7 @@ impl Sweep {
     }
 
     /// Ends the sweep with this number. Returns the requests that it answers.
-    pub(crate) fn end(&mut self, shared: &Shared, number: u64, now: Now) -> Vec<u64> {
+    pub(crate) fn end(&mut self, shared: &Shared, repair: &Repair, number: u64, now: Now) -> Vec<u64> {
         let Some(current) = self.current.take_if(|_| number == self.started) else { return Vec::new() };
         let mut findings = current.run.findings;
         let circumstances = current.circumstances;
@@ -253,8 +256,13 @@ impl Sweep {
         self.sweep_by(shared, now.mono + if is_repairing { period } else { period.max(pause(reads)) });
         // This follows the scheduling, because earlier sweeps would only compete with the deletes for the store.
         let has_queued_deletes = shared.durable.record.known.has_queued_deletes(&shared.config.own, current.began_at);
-        for finding in findings.differing.values_mut().filter(|finding| finding.is_extra_key()) {
-            finding.is_repaired = shared.durable.mirror && has_queued_deletes;
+        // While mirroring starts, some nodes still delete from the primary alone. Repair follows once they all report.
+        let may_all_report = circumstances.all_report
+            || !circumstances.all_mirror
+            || current.record_digest != shared.durable.record.digest();
+        for (key, finding) in findings.differing.iter_mut().filter(|(_, finding)| finding.is_extra_key()) {
+            let awaits_repair = may_all_report && !finding.is_membership && repair.may_overwrite(key);
+            finding.is_repaired = shared.durable.mirror && (has_queued_deletes || awaits_repair);
         }
         self.awaited.take_if(|awaited| *awaited <= number);
         // Repair has resumed since, which does not change the circumstances.
