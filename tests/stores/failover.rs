@@ -15,6 +15,8 @@ use annulus_testkit::servers::redis::Redis;
 use backend_postgres::PostgresBackend;
 use backend_redis::RedisBackend;
 use futures_util::future::try_join_all;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 /// The request timeout of the shortest lease.
@@ -61,6 +63,25 @@ async fn one_abandoned_request_ends_all_connections_to_a_hung_consul() {
     server.set(RelayMode::Stuck);
     balancer.redirect(consul.addr());
     assert_fails_over(&backend).await;
+}
+
+#[tokio::test]
+async fn a_client_leaves_a_consul_server_that_is_at_its_rate_limit() {
+    let Some(consul) = Consul::start() else { return };
+    let limited = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let balancer = Relay::start(limited.local_addr().unwrap()).await;
+    tokio::spawn(async move {
+        let (mut client, _) = limited.accept().await.unwrap();
+        while client.read(&mut [0; 4096]).await.is_ok_and(|length| length > 0) {
+            client.write_all(b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+        }
+    });
+    let backend = ConsulBackend::new(ConsulOptions { host: balancer.host(), ..ConsulOptions::default() }).unwrap();
+
+    let error = backend.get("key", Consistency::Stale).await.unwrap_err();
+    assert!(error.to_string().contains("429"), "{error}");
+    balancer.redirect(consul.addr());
+    backend.get("key", Consistency::Stale).await.unwrap();
 }
 
 mod slow {

@@ -119,7 +119,9 @@ impl Http {
         // A healthy server holds a blocking query too. After a failure, a watch sends a query that does not block.
         let blocks = path.contains("&wait=");
         let response = if blocks { response.await } else { if_abandoned(response, || self.fail_over(&pool)).await };
-        if !matches!(&response, Ok(Ok(response)) if !response.status().is_server_error()) {
+        // Each Consul server has its own rate limit, so another one may accept a request after status 429.
+        let is_failure = |status: StatusCode| status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+        if !matches!(&response, Ok(Ok(response)) if !is_failure(response.status())) {
             self.fail_over(&pool);
         }
         match response {
