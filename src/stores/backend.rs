@@ -30,7 +30,8 @@ pub(crate) use super::remote::custom::{StoreOptions, open};
 /// unless the error is a [`Refusal`].
 ///
 /// If the server limits its load, put `too many requests`, or the HTTP status 429 or 503, into the error's text. A
-/// migration then slows down all its writes, instead of retrying each key on its own.
+/// migration then slows down all its writes, instead of retrying each key on its own, and a watch
+/// reports no outage unless the errors last.
 pub type BackendError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The future that a backend operation returns.

@@ -202,7 +202,7 @@ pub(super) async fn run(backend: &ConsulBackend, feed: &Feed, patience: Duration
         let Reply { index, pairs } = match query.run(block, &mut vanished).await {
             Ok(reply) => reply,
             Err(error) => {
-                feed.failed(&error);
+                feed.read_failed(&error);
                 position.failed();
                 feed.pause(delays.failed(), patience).await;
                 continue;

@@ -1,7 +1,8 @@
 //! The interface through which a watch task reports its server's responses and failures.
 //!
 //! One rule decides for all stores when watched data is stale: after a failed request, or when the server has not
-//! confirmed the data for too long. The next confirmation makes it fresh again.
+//! confirmed the data for too long. The next confirmation makes it fresh again. A request that a rate limit rejects
+//! counts only as silence.
 //!
 //! A feed has any number of readers. A new reader starts from a read that began after it was added, so that it sees its
 //! own earlier writes.
@@ -20,6 +21,7 @@ use super::mailbox::Sender;
 use super::view::WatchView;
 use super::{Pair, next_delay};
 use crate::env::Env;
+use crate::stores::backend::BackendError;
 use crate::stores::target::Target;
 
 /// The number of steps in which a server's silence is measured. A suspension of this process counts as at most one
@@ -35,6 +37,10 @@ pub(in crate::stores) struct Feed {
     readers: Mutex<Readers>,
     new_readers: Notify,
     stale: AtomicBool,
+    /// Whether the server has ever confirmed the data. Its silence is measured only from then.
+    was_confirmed: AtomicBool,
+    /// Whether the server has rejected a request as overloaded since the last snapshot.
+    was_overloaded: AtomicBool,
     confirmations: Notify,
 }
 
@@ -59,6 +65,8 @@ impl Feed {
             readers,
             new_readers: Notify::new(),
             stale: false.into(),
+            was_confirmed: false.into(),
+            was_overloaded: false.into(),
             confirmations: Notify::new(),
         }
     }
@@ -111,6 +119,11 @@ impl Feed {
         self.stale.load(Ordering::Relaxed)
     }
 
+    /// Returns whether a request has failed since the last response. The server may have restarted meanwhile.
+    pub(super) fn was_interrupted(&self) -> bool {
+        self.is_stale() || self.was_overloaded.load(Ordering::Relaxed)
+    }
+
     /// Returns the store's name for log messages.
     pub(super) fn store(&self) -> &str {
         if self.store == StoreKind::Consul { "Consul" } else { self.store.as_str() }
@@ -144,6 +157,16 @@ impl Feed {
         self.start_readers();
     }
 
+    /// Like [`Self::failed`], but an overload leaves the data fresh until the server has been silent for too long.
+    pub(in crate::stores) fn read_failed(&self, error: &BackendError) {
+        let is_overload = StoreError::unavailable(self.store, error.to_string()).is_overload();
+        if is_overload && self.was_confirmed.load(Ordering::Relaxed) && !self.is_stale() {
+            self.was_overloaded.store(true, Ordering::Relaxed);
+        } else {
+            self.failed(error);
+        }
+    }
+
     /// Records that the server has reverted to an earlier state, for example after a restore. Call this before passing
     /// the reverted data to `snapshot`.
     pub(in crate::stores) fn restored(&self) {
@@ -161,8 +184,9 @@ impl Feed {
         if pairs.iter().any(|pair| pair.version < self.view().index_of(&pair.key)) {
             self.restored();
         }
-        let was_stale = self.confirm();
-        self.deliver(|view| view.found(pairs, was_stale, self.env.now()));
+        let was_overloaded = self.was_overloaded.swap(false, Ordering::Relaxed);
+        let was_interrupted = self.confirm() || was_overloaded;
+        self.deliver(|view| view.found(pairs, was_interrupted, self.env.now()));
         self.start_readers();
     }
 
@@ -188,6 +212,7 @@ impl Feed {
         let now = self.env.now();
         self.readers.lock().active.iter().for_each(|reader| reader.record_response(now));
         self.confirmations.notify_one();
+        self.was_confirmed.store(true, Ordering::Relaxed);
         let was_stale = self.stale.swap(false, Ordering::Relaxed);
         if was_stale {
             tracing::info!(target = &**self.target.name(), "watch reconnected to {}", self.store());

@@ -79,14 +79,14 @@ async fn poll(backend: &dyn Backend, feed: &Feed, idle_timeout: Duration, change
         let current = match read(backend, &feed.target, &last).await {
             Ok(current) => current,
             Err(error) => {
-                feed.failed(&error);
+                feed.read_failed(&error);
                 sleep(MIN_INTERVAL).await;
                 feed.pause(&mut backoff, idle_timeout).await;
                 continue;
             }
         };
         // If the key vanished during an outage, assume that the server lost it in a restart, not that it was deleted.
-        let wiped = feed.is_stale() && matches!(feed.target, Target::Key(_)) && current.len() < last.len();
+        let wiped = feed.was_interrupted() && matches!(feed.target, Target::Key(_)) && current.len() < last.len();
         if wiped || has_regressed(&last, &current) {
             feed.restored();
         }

@@ -42,3 +42,19 @@ fn queued_deletes_drain_near_the_rate_limit_and_do_not_delay_heartbeats() {
     }
     assert_eq!(fleet.cluster.run(fleet.old.store.list(PREFIX, Consistency::Leader)).unwrap().len(), 0);
 }
+
+#[test]
+fn only_a_lasting_overload_is_reported_as_a_lost_store() {
+    let fleet = Fleet::start(1, 1, "new", with_heartbeats);
+    let is_reported = || fleet.cluster.node(0).problems().iter().any(|problem| problem.code == "store_lost");
+    fleet.cluster.advance(10 * SECOND);
+
+    fleet.old.state().rate = Some(Rate { per_second: 1.0, burst: 0 });
+    fleet.cluster.advance(8 * SECOND);
+    assert!(!is_reported());
+    fleet.cluster.advance(15 * SECOND);
+    assert!(is_reported());
+
+    fleet.old.state().rate = None;
+    fleet.cluster.until("the problem ends", || !is_reported());
+}
