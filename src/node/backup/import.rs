@@ -11,7 +11,7 @@ mod own_data;
 mod plain;
 mod read_ahead;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use annulus_core::kv::backup::Record;
@@ -154,7 +154,8 @@ impl Node {
         copies: &Arc<ReadAhead>,
         throttle: &Throttle,
     ) -> Result<KeyResult, BackupFailure> {
-        match throttle.run(|| self.try_import(record, options, copies.clone())).await {
+        let intended = Arc::new(OnceLock::new());
+        match throttle.run(|| self.try_import(record, options, copies.clone(), intended.clone())).await {
             Err(error) if !error.is_outage() => {
                 Ok(KeyResult::not_imported(record, ImportOutcome::Failed, error.to_string()))
             }
@@ -180,6 +181,7 @@ impl Node {
         record: &Record,
         options: ImportOptions,
         copies: Arc<ReadAhead>,
+        intended: Arc<OnceLock<ImportOutcome>>,
     ) -> Result<KeyResult, BackupFailure> {
         let mut value = self.decode_record(record)?;
         if options.raw {
@@ -193,7 +195,7 @@ impl Node {
         // This fails at once while the primary is unknown, whereas the check would wait.
         let stores = Stores::of(self)?;
         self.check_writable(&record.key).await?;
-        stores.run(|stores| Import { stores, key: record.key.clone(), value, options, copies }.run()).await
+        stores.run(|stores| Import { stores, key: record.key.clone(), value, options, copies, intended }.run()).await
     }
 
     fn decode_record(&self, Record { key, codec: id, value }: &Record) -> Result<Value, BackupFailure> {
@@ -229,12 +231,18 @@ struct Import {
     value: Value,
     options: ImportOptions,
     copies: Arc<ReadAhead>,
+    /// The outcome of the first attempt that began to write. A later attempt may find that write in the store.
+    intended: Arc<OnceLock<ImportOutcome>>,
 }
 
 impl Import {
     async fn run(self) -> Result<KeyResult, BackupFailure> {
         self.wait_for_outbox().await?;
-        let outcome = self.write().await?;
+        let earlier = self.intended.get().copied();
+        let outcome = match self.write().await? {
+            found @ (ImportOutcome::Unchanged | ImportOutcome::Added) => earlier.unwrap_or(found),
+            outcome => outcome,
+        };
         let growth = if self.options.dry_run { self.growth(outcome)? } else { Growth::default() };
         // A plain write follows the migration like any other.
         if !self.is_plain() {
@@ -275,6 +283,9 @@ impl Import {
         for _ in 0..ATTEMPTS {
             let found = self.compare(store).await?;
             let outcome = found.max(copy).outcome(self.options.on_difference == OnDifference::Overwrite);
+            if matches!(outcome, ImportOutcome::Added | ImportOutcome::Replaced) {
+                self.intended.get_or_init(|| outcome);
+            }
             let is_done = match found {
                 _ if !self.writes(outcome) => true,
                 _ if self.is_plain() => self.write_plain(found, copy).await.map(|()| true)?,

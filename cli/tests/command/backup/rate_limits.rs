@@ -1,7 +1,7 @@
 //! Exports, imports and recursive deletes finish beside a store that rejects part of their requests.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use annulus::Config;
 use annulus::config::StoreKind;
@@ -20,6 +20,8 @@ struct Overloaded {
     /// The kinds of request that were rejected already.
     rejected: Arc<std::sync::Mutex<Vec<&'static str>>>,
     reads: Arc<AtomicUsize>,
+    /// Whether the next write of a value fails after it was applied.
+    loses_response: Arc<AtomicBool>,
 }
 
 impl Overloaded {
@@ -59,7 +61,12 @@ impl Backend for Overloaded {
     }
 
     fn write<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
-        self.admit("write", self.store.write(key, value, expected))
+        let write = async move {
+            let version = self.store.write(key, value, expected).await?;
+            let is_lost = key.starts_with("map/") && self.loses_response.swap(false, Ordering::Relaxed);
+            if is_lost { Err("connection reset".into()) } else { Ok(version) }
+        };
+        self.admit("write", Box::pin(write))
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
@@ -91,6 +98,21 @@ async fn commands_read_in_batches_and_repeat_rejected_requests() {
     assert!(server.overload() < 10);
     app.run("kv delete --recurse map/", 0, &["200 keys deleted"]);
     assert_eq!(server.store.list("map/", Consistency::Leader).await.unwrap(), []);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_that_a_failed_attempt_has_written_is_not_counted_as_unchanged() {
+    let server = Overloaded::default();
+    let configure = |config: &mut Config| config.kv = Config::builder("a").store(name("old")).build().unwrap().kv;
+    let app = Application::start("a", configure, |builder| with_types(builder).backend("old", server.clone())).await;
+
+    for (flags, outcome) in [("", "1 key added"), ("--overwrite", "1 replaced"), ("--merge", "1 merged")] {
+        // Each backup has a later timestamp than the one before.
+        let backup = backup_of(1).await;
+        server.loses_response.store(true, Ordering::Relaxed);
+        app.import(&backup, flags, 0, &[outcome, "0 unchanged"]);
+        assert!(!server.loses_response.load(Ordering::Relaxed));
+    }
 }
 
 mod slow {

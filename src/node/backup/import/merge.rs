@@ -43,6 +43,7 @@ impl Import {
                 }
                 self.check_size(&**store, &joined.value)?;
             }
+            self.intended.get_or_init(|| ImportOutcome::Merged);
             if self.options.dry_run || self.join(&**store, surviving.clone()).await? {
                 outcome = ImportOutcome::Merged;
             }
