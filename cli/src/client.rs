@@ -219,18 +219,8 @@ impl Client {
         path: &str,
         body: Option<String>,
     ) -> anyhow::Result<ApiResponse<T>> {
-        self.request_within(RESPONSE_TIMEOUT, method, path, body).await
-    }
-
-    /// Like [`request`](Self::request), with another timeout.
-    pub(crate) async fn request_within<T: DeserializeOwned>(
-        &self,
-        limit: Duration,
-        method: Method,
-        path: &str,
-        body: Option<String>,
-    ) -> anyhow::Result<ApiResponse<T>> {
-        timeout(limit, self.request_untimed(method, path, body)).await.map_err(|_| self.silent_for(limit))?
+        let response = timeout(RESPONSE_TIMEOUT, self.request_untimed(method, path, body)).await;
+        response.map_err(|_| self.silent_for(RESPONSE_TIMEOUT))?
     }
 
     /// Like [`request`](Self::request), for a caller that limits the wait itself.

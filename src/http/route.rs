@@ -43,7 +43,7 @@ enum Kind {
     Probe,
     /// Accepts a form without authorisation.
     Login,
-    /// Like `Standard`, but accepts a larger body.
+    /// Like `Standard`, but accepts a larger body, and has no deadline, like `Long`.
     Import,
     /// Like `Standard`, but the response can show values or their keys, so `http.protect_values` requires the token.
     /// Other routes must pass such content through [`Call::disclosure`].
@@ -267,7 +267,7 @@ impl Route {
     }
 
     pub(super) fn is_long(&self) -> bool {
-        self.kind == Kind::Long
+        matches!(self.kind, Kind::Long | Kind::Import)
     }
 
     pub(super) fn is_import(&self) -> bool {

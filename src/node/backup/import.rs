@@ -21,8 +21,9 @@ use annulus_core::kv::{CasAction, CasOutcome, LwwMap, Store, StoreError, Value, 
 use annulus_core::migration::Side;
 use annulus_core::migration::procedures::overwrite::ATTEMPTS;
 use annulus_core::migration::values::Difference;
-use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::capacity::Growth;
 use self::read_ahead::ReadAhead;
@@ -38,7 +39,10 @@ const CONCURRENT_IMPORTS: usize = 16;
 /// Maximum number of keys whose stored copies are held in memory.
 const KEYS_READ_AHEAD: usize = 64;
 
-/// How long an import waits for this node's earlier writes of a key to be mirrored, and how often it checks.
+/// How long an import may go without finishing a key. It has no other deadline, because a store may be slow.
+const STALL_LIMIT: Duration = Duration::from_secs(120);
+
+/// How long an import waits for an outbox that does not shrink, and how often it checks.
 const OUTBOX_TIMEOUT: Duration = Duration::from_secs(10);
 const OUTBOX_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -141,8 +145,12 @@ impl Node {
             let copies = Arc::new(ReadAhead::of(self, records).await?);
             let imports: Vec<_> =
                 records.iter().map(|record| self.import_key(record, options, &copies, &throttle).boxed()).collect();
-            let imported: Vec<KeyResult> = stream::iter(imports).buffered(CONCURRENT_IMPORTS).try_collect().await?;
-            results.extend(imported);
+            let mut imports = stream::iter(imports).buffered(CONCURRENT_IMPORTS);
+            let stalled =
+                |_| BackupFailure::Unavailable(format!("no key was imported for {} s", STALL_LIMIT.as_secs()));
+            while let Some(result) = timeout(STALL_LIMIT, imports.next()).await.map_err(stalled)? {
+                results.push(result?);
+            }
         }
         Ok(results)
     }
@@ -266,15 +274,21 @@ impl Import {
 
     /// Waits until this node has mirrored its earlier changes of the key. A queued delete would undo the import.
     async fn wait_for_outbox(&self) -> Result<(), BackupFailure> {
-        let delivered = async {
-            while self.stores.is_queued(&self.key) {
-                tokio::time::sleep(OUTBOX_POLL_INTERVAL).await;
+        let key = &self.key;
+        let mut fewest = usize::MAX;
+        let mut shrank_at = Instant::now();
+        while self.stores.is_queued(key) {
+            let queued = self.stores.queued_keys();
+            if queued < fewest {
+                fewest = queued;
+                shrank_at = Instant::now();
+            } else if shrank_at.elapsed() >= OUTBOX_TIMEOUT {
+                let reason = format!("a change of {key:?} is not mirrored yet; see `annulus migrate status`");
+                return Err(BackupFailure::Unavailable(reason));
             }
-        };
-        tokio::time::timeout(OUTBOX_TIMEOUT, delivered).await.map_err(|_| {
-            let key = &self.key;
-            BackupFailure::Unavailable(format!("a change of {key:?} is not mirrored yet; see `annulus migrate status`"))
-        })
+            sleep(OUTBOX_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Imports into the primary. `copy` is the state of the key in the secondary.

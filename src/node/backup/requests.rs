@@ -1,6 +1,7 @@
 //! Spares a store during an export or import: reads keys in batches, and backs off while the store rejects requests.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use annulus_core::kv::{Reads, SharedStore, StoreError, StoreKind};
@@ -45,12 +46,13 @@ pub(super) async fn with_backoff<T, F: Future<Output = Result<T, StoreError>>>(
     retries().run(is_temporary, send).await
 }
 
-/// Runs concurrent operations, but only one at a time while they fail.
+/// Runs concurrent operations, but only one at a time after one has failed.
 ///
-/// An operation needs several requests in a row. Under a rate limit, concurrent retries could each get only their first.
+/// An operation needs several requests in a row. Under a rate limit, concurrent ones could each get only their first.
 #[derive(Default)]
 pub(super) struct Throttle {
-    retrying: tokio::sync::Mutex<()>,
+    has_failed: AtomicBool,
+    turn: tokio::sync::Mutex<()>,
 }
 
 impl Throttle {
@@ -58,13 +60,14 @@ impl Throttle {
         &self,
         mut attempt: impl FnMut() -> F,
     ) -> Result<T, BackupFailure> {
-        drop(self.retrying.lock().await);
-        match attempt().await {
-            Err(error) if error.is_temporary() => {}
-            result => return result,
+        if !self.has_failed.load(Ordering::Relaxed) {
+            match attempt().await {
+                Err(error) if error.is_temporary() => self.has_failed.store(true, Ordering::Relaxed),
+                result => return result,
+            }
         }
 
-        let _turn = self.retrying.lock().await;
+        let _turn = self.turn.lock().await;
         retries().run(BackupFailure::is_temporary, attempt).await
     }
 }

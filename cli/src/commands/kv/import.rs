@@ -8,6 +8,7 @@ use annulus::http::types::Imported;
 use annulus_core::kv::backup::{Encoder, Record};
 use anyhow::{Context as _, Result, ensure};
 use reqwest::Method;
+use serde::de::IgnoredAny;
 
 use super::backup_file::BackupRecords;
 use super::import_report::Report;
@@ -15,15 +16,15 @@ use super::progress::Progress;
 use super::raw;
 use super::raw_file::RawFile;
 use super::saved_file::SavedFile;
-use crate::client::Client;
+use crate::client::{Client, NodeError};
 use crate::output::Format;
 use crate::output::log::print_stderr;
 
-/// Maximum number of keys in one request, which a slow store must write within [`REQUEST_TIMEOUT`].
+/// Maximum number of keys in one request.
 const KEYS_PER_REQUEST: usize = 128;
 
-/// Longer than the node's own limit. Beside a store with a rate limit, the node pauses between keys.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(130);
+/// The interval at which the command checks that the node is alive, while it waits for a request.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The size at which a request takes no more keys. It then stays within the node's limit, even with the largest value.
 const BYTES_PER_REQUEST: usize = 256 << 10;
@@ -99,7 +100,11 @@ impl ImportArgs {
 
         let mut records = source.records()?;
         while let Some(batch) = next_batch(&mut records)? {
-            let response = client.request_within::<Imported>(REQUEST_TIMEOUT, Method::POST, &path, Some(batch)).await?;
+            let response = tokio::select! {
+                biased;
+                response = client.request_untimed::<Imported>(Method::POST, &path, Some(batch)) => response?,
+                error = until_unreachable(client) => return Err(error),
+            };
             report.add_batch(&response);
             progress.advance(response.keys.len());
             if dry_run && progress.done() < keys {
@@ -107,6 +112,18 @@ impl ImportArgs {
             }
         }
         Ok(report)
+    }
+}
+
+/// Waits until the node stops responding. A request has no timeout, because it takes long beside a store with a rate
+/// limit, and the node fails one that does not advance.
+async fn until_unreachable(client: &Client) -> anyhow::Error {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        match client.get::<IgnoredAny>("/api/v1/problems").await {
+            Err(error) if !error.is::<NodeError>() => return error,
+            _ => {}
+        }
     }
 }
 

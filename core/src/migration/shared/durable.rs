@@ -140,7 +140,8 @@ impl Durable {
     }
 
     /// Returns the number of queued keys in both outboxes.
-    pub(crate) fn outbox_len(&self) -> usize {
+    #[must_use]
+    pub fn outbox_len(&self) -> usize {
         self.outbox.iter().map(Outbox::len).sum()
     }
 
