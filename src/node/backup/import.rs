@@ -23,7 +23,7 @@ use annulus_core::migration::procedures::overwrite::ATTEMPTS;
 use annulus_core::migration::values::Difference;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use self::capacity::Growth;
 use self::read_ahead::ReadAhead;
@@ -42,8 +42,9 @@ const KEYS_READ_AHEAD: usize = 64;
 /// How long an import may go without finishing a key. It has no other deadline, because a store may be slow.
 const STALL_LIMIT: Duration = Duration::from_secs(120);
 
-/// How long an import waits for an outbox that does not shrink, and how often it checks.
-const OUTBOX_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an import waits for this node's earlier writes of a key to be mirrored, and how often it checks. The wait
+/// must outlast several pauses of an outbox at a rate limit, which take up to 30 seconds each.
+const OUTBOX_TIMEOUT: Duration = Duration::from_secs(100);
 const OUTBOX_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long an import waits for this node's disk.
@@ -274,21 +275,15 @@ impl Import {
 
     /// Waits until this node has mirrored its earlier changes of the key. A queued delete would undo the import.
     async fn wait_for_outbox(&self) -> Result<(), BackupFailure> {
-        let key = &self.key;
-        let mut fewest = usize::MAX;
-        let mut shrank_at = Instant::now();
-        while self.stores.is_queued(key) {
-            let queued = self.stores.queued_keys();
-            if queued < fewest {
-                fewest = queued;
-                shrank_at = Instant::now();
-            } else if shrank_at.elapsed() >= OUTBOX_TIMEOUT {
-                let reason = format!("a change of {key:?} is not mirrored yet; see `annulus migrate status`");
-                return Err(BackupFailure::Unavailable(reason));
+        let delivered = async {
+            while self.stores.is_queued(&self.key) {
+                sleep(OUTBOX_POLL_INTERVAL).await;
             }
-            sleep(OUTBOX_POLL_INTERVAL).await;
-        }
-        Ok(())
+        };
+        timeout(OUTBOX_TIMEOUT, delivered).await.map_err(|_| {
+            let key = &self.key;
+            BackupFailure::Unavailable(format!("a change of {key:?} is not mirrored yet; see `annulus migrate status`"))
+        })
     }
 
     /// Imports into the primary. `copy` is the state of the key in the secondary.

@@ -140,8 +140,7 @@ impl Durable {
     }
 
     /// Returns the number of queued keys in both outboxes.
-    #[must_use]
-    pub fn outbox_len(&self) -> usize {
+    pub(crate) fn outbox_len(&self) -> usize {
         self.outbox.iter().map(Outbox::len).sum()
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use annulus_core::kv::backup::Record;
 use annulus_core::kv::codec::Scope;
 use annulus_core::kv::{Entry, Store, StoreError, StoreName};
-use annulus_core::migration::{Durable, Side};
+use annulus_core::migration::Side;
 use parking_lot::Mutex;
 
 use crate::node::Node;
@@ -55,12 +55,6 @@ impl ReadAhead {
 }
 
 impl Stores {
-    /// Returns the number of keys whose changes this node has yet to deliver.
-    pub(super) fn queued_keys(&self) -> usize {
-        let Some(mirror) = &self.node.system.mirror else { return 0 };
-        mirror.durable.lock().as_ref().map_or(0, Durable::outbox_len)
-    }
-
     /// Returns `true` if this node has yet to deliver a change of `key` to a store that an import writes.
     pub(super) fn is_queued(&self, key: &str) -> bool {
         let Some((mirror, view)) = self.node.system.mirror.as_ref().zip(self.view) else { return false };
