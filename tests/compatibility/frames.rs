@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use annulus_core::clock::Now;
 use annulus_core::kv::gossip::{GossipConfig, GossipStore, Input, Output};
+use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::kv::{Codecs, LwwMap, Value};
 use annulus_core::sharding::frame::{
     Frame, MAX_MESSAGE, MessageErrorKind, Request, RequestId, Verb, from_payload, to_payload,
@@ -24,7 +25,7 @@ use annulus_core::wire::compact::{
     Announcement, Beat, Compact, CompactMessage, CrashMessage, Outbound, Process, Symbol, update_id,
 };
 use annulus_testkit::checks::releases::{Facts, assert_samples_unchanged, recording, released};
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -238,6 +239,17 @@ fn record_state(file: &Path) {
     fs::write(file, format!("{recorded:#}\n")).unwrap();
 }
 
+/// Returns the encoded pairs of a state's live keys.
+fn live_pairs(mut state: Bytes) -> Vec<Bytes> {
+    let mut pairs = Vec::new();
+    while state.has_remaining() {
+        let len = state.get_u32() as usize;
+        pairs.push(state.split_to(len));
+    }
+    pairs.retain(|pair| !KeyValuePair::from_bytes(pair.clone()).unwrap().deleted);
+    pairs
+}
+
 /// If equal states had different digests, repair with a node of that release would never end.
 #[test]
 fn a_released_gossip_state_is_merged_whole_and_has_the_same_digests() {
@@ -247,14 +259,16 @@ fn a_released_gossip_state_is_merged_whole_and_has_the_same_digests() {
     for file in released("gossip-state.json") {
         let recorded: BTreeMap<String, String> = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
         let mut store = empty_store("node-1");
-        store.handle(at(10), Input::RemoteState { bytes: hex::decode(&recorded["state"]).unwrap().into(), join: true });
+        let state = Bytes::from(hex::decode(&recorded["state"]).unwrap());
+        store.handle(at(10), Input::RemoteState { bytes: state.clone(), join: true });
 
         assert_eq!(store.list(""), ["map/plain", "map/recreated"]);
         for (key, number) in [("map/plain", 7), ("map/recreated", 9)] {
             let value = store.get(key).unwrap().value;
             assert_eq!(value.downcast_ref::<LwwMap<u32>>().unwrap().iter().collect::<Vec<_>>(), [("kept", &number)]);
         }
-        assert_eq!(hex::encode(store.local_state()), recorded["state"]);
+        // A deleted key drops its content. The sketch covers the delete itself.
+        assert_eq!(live_pairs(store.local_state()), live_pairs(state));
         assert_eq!(sketch(&mut store), recorded["sketch"]);
     }
 }

@@ -94,6 +94,7 @@ fn the_common_interface_of_loki_also_applies_to_gossip() {
         ("instance_interface_names: [nonesuch]", "advertise_addr: 10.0.0.1", false, false),
         ("instance_interface_names: [nonesuch], instance_addr: 10.0.0.1", "", false, false),
     ] {
+        let common = format!("{common}, ring: {{kvstore: {{store: memberlist}}}}");
         let text =
             format!("target: ingester\ncommon: {{{common}}}\nmemberlist: {{join_members: [seed], {memberlist}}}");
         let Converted { yaml, notes, problems, .. } = convert(Program::Loki, &text);
