@@ -100,6 +100,7 @@ fn cluster_with_random_names(size: usize) -> Cluster {
 fn a_crashed_member_does_not_count_after_its_successor_has_left() {
     for (size, downtime) in [(3, 1), (3, 45), (2, 3)] {
         let mut cluster = cluster_with_random_names(size);
+        cluster.advance(2 * SECOND);
         cluster.kill(size - 1);
         cluster.advance(downtime * SECOND);
         cluster.restart(size - 1);

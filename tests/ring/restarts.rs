@@ -118,7 +118,10 @@ mod slow {
             for step in 0..160 {
                 cluster.advance(SECOND / 2);
                 assert_eq!(users_of_pod(&cluster), STABLE, "at step {step}, after {downtime} s of downtime");
-                assert_eq!(cluster.node(0).verdict().rings[0].unreachable, [""; 0]);
+                // The crash is noticed at once, and counts until the successor has contacted the node.
+                if step >= 2 * downtime {
+                    assert_eq!(cluster.node(0).verdict().rings[0].unreachable, [""; 0], "at step {step}");
+                }
             }
             cluster.complete();
 

@@ -190,6 +190,8 @@ fn ring_without_tokens_is_healthy_only_if_its_instances_own_partitions() {
 }
 
 mod slow {
+    use annulus_core::ring::health::verdict::RESTART_GRACE;
+
     use super::*;
 
     #[test]
@@ -238,6 +240,7 @@ mod slow {
             cluster.until("gossip has declared the deaths", || live() == 5 - killed.len());
             cluster.advance(Duration::from_secs(2));
             assert!(node.verdict().summary.starts_with("Gossip has declared node-"), "{:?}", node.verdict());
+            cluster.advance(RESTART_GRACE);
             for _ in 0..70 {
                 let has_problem = codes(node).iter().any(|code| code.starts_with("ring_"));
                 assert!(node.verdict().health != Health::Healthy && has_problem, "{strategy:?}: {:?}", node.verdict());

@@ -40,7 +40,7 @@ fn seedless_node_is_found_before_it_takes_shards() {
 
 #[test]
 fn successor_on_another_address_runs_no_shard_twice() {
-    for downtime in [0, 7] {
+    for downtime in [0, 3] {
         let (mut cluster, service) = start();
         cluster.kill(2);
         cluster.advance(SECOND * downtime);

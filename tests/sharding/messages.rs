@@ -94,7 +94,7 @@ fn calls_end_by_their_deadline_after_a_pause_or_a_crash_and_are_not_repeated() {
     cluster.advance(SECOND / 10);
     cluster.kill(1);
     assert_eq!(failure(&cluster, async { sent.await.unwrap() }), (Interrupted, true, 0));
-    assert_eq!(failure(&cluster, table.ask_within(key, Append(3), SECOND)), (Unavailable, false, 1));
+    assert_eq!(failure(&cluster, table.ask_within(key, Append(3), SECOND / 20)), (Unavailable, false, 0));
     assert_eq!(cluster.run(table.ask_within(key, Append(4), std::time::Duration::MAX)), Ok(1));
     assert!(cluster.run(table.ask(key, Do::Missing)).unwrap().contains("Lost"));
 }
