@@ -65,6 +65,11 @@ fn ready_alone(config: &mut Config) {
     config.rings.clear();
 }
 
+/// Returns an entry that is too large for a push/pull, so that a peer must fetch it.
+fn large_entry() -> String {
+    "x".repeat(200_000)
+}
+
 /// Returns whether node 0, which has started alone, stays ready while it meets its peers.
 fn stays_ready(fleet: &Fleet) -> bool {
     let is_ready = || fleet.run(async { fleet.node(0).ready().is_ok() });
@@ -82,7 +87,7 @@ fn a_node_that_started_alone_stays_ready_beside_a_disk_with_more_keys_only_if_it
         let mut fleet = Fleet::with(3, |_, config| ready_alone(config));
         fleet.fill();
         fleet.cut(&[2], &[0, 1]);
-        fleet.add(2, "zone", "only here");
+        fleet.add(2, "zone", &large_entry());
         fleet.confirm(2, "zone", 1).unwrap();
         fleet.kill(&[2]);
         fleet.heal();
@@ -97,9 +102,9 @@ fn a_node_that_started_alone_stays_ready_beside_a_disk_with_more_keys_only_if_it
         fleet.start(&[0]);
 
         fleet.cluster.restart(2);
-        assert_eq!(stays_ready(&fleet), is_last);
+        assert_eq!(stays_ready(&fleet), is_last, "the last disk: {is_last}");
         fleet.advance(5 * SECOND);
-        fleet.assert_entries(&["kept", "removed", "deleted", "only here"]);
+        fleet.assert_entries(&["kept", "removed", "deleted", &large_entry()]);
     }
 }
 
@@ -112,14 +117,14 @@ fn the_only_disk_catches_up_from_a_member_that_ran_on_without_it() {
     fleet.fill();
     fleet.kill(&[0]);
     fleet.advance(MINUTE);
-    fleet.add(1, "zone", "meanwhile");
+    fleet.add(1, "zone", &large_entry());
     fleet.advance(MINUTE);
     fleet.cut(&[0], &[1]);
     fleet.start(&[0]);
 
     fleet.heal();
     assert!(!stays_ready(&fleet));
-    fleet.assert_entries(&["kept", "removed", "deleted", "meanwhile"]);
+    fleet.assert_entries(&["kept", "removed", "deleted", &large_entry()]);
 }
 
 mod slow {
