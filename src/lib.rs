@@ -139,7 +139,7 @@
 //!
 //! # Platforms
 //!
-//! Annulus needs Rust 1.90 or later. It is tested on Linux on x86-64. For Linux on Arm, the wire and ring vectors and a
+//! Annulus needs Rust 1.100 or later. It is tested on Linux on x86-64. For Linux on Arm, the wire and ring vectors and a
 //! small fleet of agents have run in an emulator, but nothing has run on Arm hardware. For macOS and Windows, the
 //! default features pass `cargo check`, but nothing has been run.
 //!

@@ -39,7 +39,7 @@ jobs:
       # Fetches the Kubernetes control plane, which Debian lacks.
       - uses: mamba-org/setup-micromamba@v3
       # A fixed version, because each new one adds lints.
-      - run: curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.95
+      - run: curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.100
       - run: echo "$HOME/.cargo/bin" >> "$GITHUB_PATH"
       - if: matrix.part == 'lints' || matrix.part == 'tests'
         run: .ci/run ${{ matrix.part }}

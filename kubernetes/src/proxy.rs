@@ -57,6 +57,6 @@ fn lists(no_proxy: &str, server: &Uri) -> bool {
     let port = format!(":{}", server.port_u16().unwrap_or(443));
     let entries = no_proxy.split(',').map(str::trim);
     let hosts = entries.clone().map(|entry| entry.strip_suffix(&port).unwrap_or(entry).trim_matches(['*', '[', ']']));
-    let matcher = Matcher::builder().https("any-proxy").no(hosts.collect::<Vec<_>>().join(",")).build();
+    let matcher = Matcher::builder().https("any-proxy").no(hosts.collect::<Vec<_>>().join(",")).build_lossy();
     entries.eq(["*"]) || matcher.intercept(server).is_none()
 }

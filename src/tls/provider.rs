@@ -6,7 +6,7 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 ///
 /// rustls deprecates it because it has no post-quantum key exchange. The alternative, `aws-lc-rs`, would add two CPU
 /// minutes to every first build.
-#[allow(deprecated, reason = "only from rustls 0.23.48 on")]
+#[allow(deprecated, reason = "not in the older versions of rustls that we also accept")]
 pub fn crypto_provider() -> CryptoProvider {
     ring::default_provider()
 }

@@ -40,7 +40,9 @@ use std::time::{Duration, Instant};
 use annulus::Node;
 use annulus::http::{Api, Method, in_process};
 use http_body_util::BodyExt as _;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+// Linked for the sake of build times; see Cargo.toml.
+use {unicode_ident as _, unicode_segmentation as _};
 
 /// Polls until the condition holds. Returns `false` on timeout.
 #[must_use = "a condition that does not come true must fail the test"]
@@ -62,7 +64,7 @@ pub async fn wait_until(deadline: Duration, mut condition: impl AsyncFnMut() -> 
 /// Every test and benchmark starts from this builder. The workspace compiles reqwest without a crypto provider, so
 /// `reqwest::Client::new()` panics. Installing a process-wide provider would hide the same mistake in the library.
 pub fn http_client() -> reqwest::ClientBuilder {
-    let tls = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+    let tls = ClientConfig::builder_with_provider(Arc::new(annulus::internal::crypto_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(RootCertStore::empty())

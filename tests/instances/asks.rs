@@ -229,7 +229,7 @@ mod slow {
         let ring = cluster.node(0).ring(RING).unwrap();
         let open = fleet.handle(0);
         let writer = cluster.spawn(0, async move {
-            for number in 0.. {
+            for number in 0..u64::MAX {
                 // The gateway is new each time, so that it has to prove the entry from the current store.
                 let new = InstanceActors::builder(&ring, ACTOR).start_gateway().unwrap();
                 new.ask_id("node-1", Push(vec![number])).await.unwrap();

@@ -69,7 +69,7 @@ async fn tls_version_or_cipher_mismatch_is_rejected_and_names_the_settings() {
     let fleet = Fleet::start(1, move |_, config| files.apply(config)).await;
     let tls12 = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
     let offers = async |suite_name: &str, to: &Node| {
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = annulus::internal::crypto_provider();
         provider.cipher_suites.retain(|suite| suite.suite().as_str() == Some(suite_name));
         let client = rustls::ClientConfig::builder_with_provider(provider.into());
         let client = client.with_protocol_versions(&[&rustls::version::TLS12]).unwrap();

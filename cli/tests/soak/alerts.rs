@@ -240,7 +240,7 @@ impl OnCall {
             let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             let options = PacketOptions { label: Label::new("prod").unwrap(), ..PacketOptions::default() };
             let mut nonces = StdRng::seed_from_u64(1);
-            for round in 1.. {
+            for round in 1..u32::MAX {
                 let suspect = Suspect { incarnation: round * 200_000, node: "ingester-5".into(), from: "x".into() };
                 let message = encode_message(&Message::Suspect(suspect));
                 for packet in encode_packets(&[message], &options, true, &mut nonces) {
@@ -396,7 +396,7 @@ fn again(
 ) -> tokio::task::JoinHandle<()> {
     let client = client();
     tokio::spawn(async move {
-        for number in 0.. {
+        for number in 0..u64::MAX {
             let _ = request(&client, number).send().await;
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

@@ -6,7 +6,6 @@ use super::store::Watch;
 
 /// Drops the item with which the watch of an empty prefix reports that its store has recovered. That item is named after
 /// the prefix, and would look like the delete of a key.
-#[must_use]
 pub fn without_placeholder(changes: Watch, prefix: &str) -> Watch {
     let prefix = prefix.to_owned();
     let mut is_a_key = false;

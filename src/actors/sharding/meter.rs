@@ -28,7 +28,7 @@ impl Meter {
 
     pub(crate) fn charge(&self, cost: u64) {
         self.has_charged.store(true, Relaxed);
-        let _ = self.cost.fetch_update(Relaxed, Relaxed, |sum| Some(sum.saturating_add(cost)));
+        let _ = self.cost.try_update(Relaxed, Relaxed, |sum| Some(sum.saturating_add(cost)));
     }
 
     /// Calls the shard's code, which must not panic.

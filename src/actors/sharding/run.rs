@@ -150,7 +150,7 @@ impl Run {
                 || (entry == Entry::Handle && has_routed && !self.stopping.is_cancelled());
             is_open.then_some(gate + entry as u64)
         };
-        let is_admitted = self.is_held() && self.gate.fetch_update(Ordering::AcqRel, Ordering::Acquire, admit).is_ok();
+        let is_admitted = self.is_held() && self.gate.try_update(Ordering::AcqRel, Ordering::Acquire, admit).is_ok();
         if is_admitted {
             self.meter.count(entry);
         }

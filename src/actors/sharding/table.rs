@@ -323,7 +323,7 @@ impl<'a> Waiter<'a> {
         let count = &table.waiting;
         let limit = table.limits.count;
         let admitted =
-            count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < limit).then(|| count + 1));
+            count.try_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < limit).then(|| count + 1));
         admitted.is_ok().then(|| Self(count))
     }
 }

@@ -30,7 +30,7 @@ impl Host {
             }
             None if authority.parse::<Ipv6Addr>().is_ok() => authority,
             None => match authority.split_once(':') {
-                Some((name, port)) => Some(name).filter(|_| is_port(port))?,
+                Some((name, port)) => is_port(port).then_some(name)?,
                 None => authority,
             },
         };

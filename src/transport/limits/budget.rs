@@ -149,7 +149,7 @@ impl BytePermit {
     /// Reserves `more` additional bytes. Returns `false` and leaves the permit unchanged if the budget has too few.
     #[must_use]
     pub fn try_grow(&mut self, more: usize) -> bool {
-        let taken = self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(more)).is_ok();
+        let taken = self.free.try_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(more)).is_ok();
         if taken {
             self.bytes += more;
         }

@@ -28,7 +28,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{HandshakeKind, RootCertStore, ServerConfig, crypto};
+use tokio_rustls::rustls::{HandshakeKind, RootCertStore, ServerConfig};
 use tonic::codegen::Service;
 use tonic::server::{NamedService, StreamingService};
 use tonic::transport::server::TcpIncoming;
@@ -176,7 +176,7 @@ async fn tonic_service_works_behind_the_layer() {
 /// Serves HTTP/1.1 and HTTP/2 over mutual TLS. Responses repeat the request's body and trailers. Returns the kind
 /// of each handshake.
 fn serve_mutual_tls(listener: TcpListener, authority: &Authority) -> mpsc::UnboundedReceiver<HandshakeKind> {
-    let provider = Arc::new(crypto::ring::default_provider());
+    let provider = Arc::new(annulus::internal::crypto_provider());
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();
     let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build().unwrap();

@@ -67,8 +67,8 @@ async fn the_advice_separates_two_clusters_that_merged_through_a_reused_address(
     let Some(mut fleet) = solo(Program::Mimir, 4).await else { return };
     fleet.configure(&only_gossip());
     let seeds = fleet.seeds();
-    for index in 0..3 {
-        assign(&mut fleet.members[index], &format!("ours-{index}"), "ours", &seeds[..3]);
+    for (index, member) in fleet.members[..3].iter_mut().enumerate() {
+        assign(member, &format!("ours-{index}"), "ours", &seeds[..3]);
     }
     assign(&mut fleet.members[3], "theirs-0", "theirs", &seeds[3..]);
     fleet.roll().await;

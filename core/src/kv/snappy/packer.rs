@@ -40,8 +40,8 @@ impl Packer {
             packed.reserve_exact(*expected);
             packed.extend(varint(*expected));
         }
-        let pieces = plain.chunks_exact(PIECE);
-        let whole = plain.len() - pieces.remainder().len();
+        let (pieces, rest) = plain.as_chunks::<PIECE>();
+        let whole = plain.len() - rest.len();
         for one in pieces {
             append(encoder, one, piece, packed)?;
         }

@@ -152,7 +152,7 @@ impl GossipStore {
         if admission.refuses_all() && !liveness.deleted {
             return Ok(admission.outcome);
         }
-        let bytes = Some(&pair.value).filter(|_| admission.value.is_same(&value) && !no_content);
+        let bytes = (admission.value.is_same(&value) && !no_content).then_some(&pair.value);
         let update = Update { value: &admission.value, bytes, liveness, horizon };
         let of_value = self.merge_remote(now, &pair.key, codec, update, stored, origin)?;
         let of_tombstones = self.merge_old_tombstones(now, pair, liveness, origin)?;
