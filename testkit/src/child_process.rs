@@ -7,13 +7,19 @@ use std::time::{Duration, Instant};
 
 use crate::skip_or_fail;
 
+/// Returns the directory with the programs of this test's profile, such as `target/debug`.
+pub(crate) fn profile_directory() -> PathBuf {
+    // A test is in `PROFILE/build/PACKAGE/HASH/out`.
+    let test = std::env::current_exe().expect("this program has a path");
+    test.ancestors().nth(5).expect("this program is in Cargo's build directory").to_owned()
+}
+
 /// Returns the path of an example program, which `cargo build --examples --bins` builds next to the tests.
 ///
 /// # Panics
 /// If the path of the test executable is unknown.
 pub fn example(name: &str) -> Option<PathBuf> {
-    let programs = std::env::current_exe().expect("this program has a path");
-    let programs = programs.parent()?.parent()?;
+    let programs = profile_directory();
     // An example that is its own package is in the profile directory. A single-file example is in `examples/`.
     let found =
         [programs.join(name), programs.join("examples").join(name)].into_iter().find(|program| program.exists());

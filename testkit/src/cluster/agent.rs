@@ -11,7 +11,7 @@ use reqwest::Method;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::child_process::{ChildGuard, clean_command};
+use crate::child_process::{ChildGuard, clean_command, profile_directory};
 use crate::cluster::fleet::WAIT_TIMEOUT;
 use crate::{http_client, wait_until};
 
@@ -20,9 +20,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the `annulus` command with a clean environment. Cargo builds it for the tests of the package `annulus-cli`.
 pub fn annulus_command() -> Command {
-    // Test executables are in `target/PROFILE/deps`.
-    let program = std::env::current_exe().unwrap().parent().unwrap().with_file_name("annulus");
-    clean_command(program.to_str().unwrap())
+    clean_command(profile_directory().join("annulus").to_str().unwrap())
 }
 
 /// Prepares an agent that needs more than [`Agent::start`] offers.
