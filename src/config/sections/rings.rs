@@ -48,8 +48,7 @@ section! {
         /// shares but make the ring larger. A change takes effect at the next start.
         pub num_tokens: u32 = 128,
         /// File that preserves the tokens across restarts, for balanced tokens or a changing node.id. Each instance
-        /// needs its own: tokens that conflict with a live instance are regenerated. After a crash, the previous id
-        /// counts as live for heartbeat_timeout, unless it had the same node.address.
+        /// needs its own: tokens that conflict with a live instance are regenerated.
         pub tokens_file_path: String,
         /// How tokens are chosen. random derives them from node.id and the key. spread-minimizing computes them from
         /// the number that ends node.id, as dskit does. balanced picks them from the current ring.

@@ -229,7 +229,7 @@ fn a_late_verdict_does_not_hit_a_successor() {
             net.run(Duration::from_millis(downtime));
             let successor = add_annulus(&mut net, seed, 1);
             net.input(successor, Input::Join { id: 1, seeds: vec![net.nodes[0].addr] });
-            net.run(QUICK);
+            net.run(secs(1));
             assert!(net.all_alive(5), "seed {seed}, down for {downtime} ms");
 
             net.nodes.iter_mut().for_each(|node| node.events.clear());

@@ -24,6 +24,10 @@ impl Codec for Merging {
         false
     }
 
+    fn empty(&self) -> Option<Value> {
+        Map::codec().empty()
+    }
+
     fn encode(&self, value: &Value) -> Result<Vec<u8>, CodecError> {
         Map::codec().encode(value)
     }

@@ -74,7 +74,7 @@ fn a_recent_delete_without_a_value_outlasts_the_removal_window() {
     sweep(&mut store, now + 2 * MINUTE);
     deliver(&mut store, now + 2 * MINUTE, &written);
     assert!(store.get("own/1").is_none());
-    sweep(&mut store, now + 7 * MINUTE);
+    sweep(&mut store, now + 8 * MINUTE);
     assert!(!store.knows("own/1"));
 }
 

@@ -374,7 +374,11 @@ fn an_interrupted_catch_up_still_gets_the_maps_that_a_page_has_deferred() {
         fleet.failure_rate = 0.4;
         let new = fleet.add_map_holder(&codec);
         fleet.members[new].store.handle(fleet.now, Input::RemoteState { bytes, join: true });
-        fleet.until(|fleet| fleet.members[new].store.list("maps/z").len() == 5);
+        fleet.until(|fleet| {
+            let member = &fleet.members[new];
+            member.transfers.status(fleet.now, &member.store).iter().any(|(_, scope)| scope.progress.is_none())
+        });
+        assert_eq!(fleet.members[new].store.list("maps/z").len(), 5, "seed {seed}");
         assert!(fleet.map::<LwwMap<Json>>(new) == fleet.map(0), "seed {seed}");
     }
 }
