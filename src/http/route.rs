@@ -152,7 +152,9 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/export" "a backup of the application's values" { GET backup::export } values
     "/api/v1/import" "add or replace keys from a backup" { POST backup::import } import
     "/store" "key list page; JSON as /api/v1/kv" { GET pages::store::list } values
-    "/store/{key*}" "key page; JSON as /api/v1/kv/{key}" { GET pages::store::show, POST pages::store::write } values
+    "/store/{key*}" "key page; JSON as /api/v1/kv/{key}" {
+        GET pages::store::show, POST pages::store::form::write
+    } values
     "/migration" "migration page; JSON as /api/v1/migration" {
         GET pages::migration::status, POST pages::migration::guide::submit
     } values

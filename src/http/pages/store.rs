@@ -1,20 +1,21 @@
 //! The store pages: the key list, and a key's value with an edit form.
 
+pub(in crate::http) mod form;
+
 use std::collections::BTreeMap;
 use std::io;
 
 use annulus_core::kv::types::lww_map::LWW_MAP_CODEC;
-use annulus_core::kv::{CasOutcome, Mergeable as _, StoreKind, json};
-use maud::{Markup, html};
+use annulus_core::kv::Mergeable as _;
+use maud::html;
 
 use super::display::{bytes, count, name, visible};
-use super::layout::{csrf_field, may_change, page, see_other};
+use super::layout::{may_change, page};
 use super::parts::{card, form_result};
 use crate::http::call::{Call, encode, encode_path};
 use crate::http::error::ApiError;
 use crate::http::handlers::json_form::JsonForm;
 use crate::http::handlers::kv;
-use crate::http::handlers::kv::condition::Condition;
 use crate::http::response::Response;
 
 /// Maximum keys on a page. To see the others, the user must choose a longer prefix.
@@ -117,7 +118,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         }
         (form_result(&call))
         (card("value", "Value", &value))
-        @if may_change(&call) && entry.codec == LWW_MAP_CODEC { (edit(&call, entry.version)) }
+        @if may_change(&call) && entry.codec == LWW_MAP_CODEC { (form::edit(&call, entry.version)) }
     };
     Ok(page(&call, "store", &visible(key), &body))
 }
@@ -160,51 +161,6 @@ fn entries(map: &JsonForm) -> String {
 /// Escapes hidden characters but keeps line breaks.
 fn visible_lines(text: &str) -> String {
     text.lines().map(|line| visible(line) + "\n").collect()
-}
-
-fn edit(call: &Call, version: u64) -> Markup {
-    let is_local = call.node().written_store() == StoreKind::Memberlist;
-    html! {
-        section.card aria-labelledby="edit" {
-            h2 id="edit" { "Change an entry" }
-            form method="post" {
-                (csrf_field(call))
-                input type="hidden" name="version" value=(version);
-                @if is_local { input type="hidden" name="condition" value="local"; }
-                label { "Entry " input name="entry" required; } " "
-                label { "JSON " input name="value" placeholder="null removes it" size="40"; } " "
-                button { "Write" }
-            }
-            p.quiet {
-                @if is_local {
-                    "The write fails if this node has seen a change of the key since the page was loaded. If another \
-                     node writes the same entry at the same time, both writes succeed and the later one wins."
-                } @else {
-                    "The write succeeds only if the key has not changed since this page was loaded."
-                }
-            }
-        }
-    }
-}
-
-/// Writes one map entry, if the key still has the version that the page showed.
-pub(in crate::http) async fn write(call: Call) -> Result<Response, ApiError> {
-    let form = call.form()?;
-    let entry = form.field("entry").filter(|entry| !entry.is_empty());
-    let entry = entry.ok_or_else(|| ApiError::bad_request("the form has no entry name"))?;
-    let text = form.field("value").map(str::trim).filter(|text| !text.is_empty()).unwrap_or("null");
-    json::check(text).map_err(|error| ApiError::bad_request(format!("the value {error}")))?;
-    let version = form.field("version").and_then(|version| version.parse().ok());
-    let version = version.ok_or_else(|| ApiError::bad_request("the form has no version"))?;
-    let change = format!("{{{}:{text}}}", serde_json::Value::from(entry));
-    let condition = Condition { version, is_local: form.field("condition") == Some("local") };
-    let written = kv::write(call.node(), call.name("key"), &change, condition).await?;
-    let said = if matches!(written, CasOutcome::Written { .. }) {
-        "The entry was written."
-    } else {
-        "There was nothing to change."
-    };
-    see_other(&format!("?done={}", encode(said)))
 }
 
 #[cfg(test)]
