@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn terminal_control_characters_in_names_are_escaped() {
-        assert_eq!(escape("a\u{1b}[31mb\r\n\u{202e}c"), "a\\u{1b}[31mb\\r\\n\\u{202e}c");
+        assert_eq!(escape("a\u{1b}[31mb\r\n\u{202e}c"), "a\\u001b[31mb\\r\\n\\u202ec");
         assert_eq!(escape("zürich-\"1\""), "zürich-\"1\"");
     }
 

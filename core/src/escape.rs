@@ -1,6 +1,8 @@
 //! Escapes text for one kind of output. Names, keys and reasons are stored and compared exactly as they were given, and
 //! are escaped only where they are written out.
 
+mod spelling;
+
 use std::borrow::Cow;
 
 /// Returns whether a character is invisible, looks like a space, or changes how adjacent text is displayed.
@@ -27,56 +29,66 @@ pub fn is_hidden(character: char) -> bool {
         )
 }
 
-/// Escapes [hidden](is_hidden) characters for a terminal or a log line. Quotes and backslashes are kept, so that a
-/// command in the text can be pasted, and so that escaping twice changes nothing.
+/// Returns each character, and whether it could disguise the text. That is true of a [hidden](is_hidden) character,
+/// unless ordinary spelling needs it in that place, as it needs the joiner in an emoji or a Persian word.
+fn classify(text: &str) -> impl Iterator<Item = (char, bool)> {
+    text.char_indices()
+        .map(|(at, character)| (character, is_hidden(character) && !spelling::is_spelling(text, at, character)))
+}
+
+/// Returns whether [`printable`] would escape a part of the text.
+#[must_use]
+pub fn needs_escapes(text: &str) -> bool {
+    classify(text).any(|(_, disguises)| disguises)
+}
+
+/// Escapes the characters that could disguise text on a page, a terminal or a log line, in JSON's syntax. Ordinary
+/// spelling is kept. So are quotes and backslashes, so that a command in the text can be pasted, and so that escaping
+/// twice changes nothing.
 #[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
-    if !text.contains(is_hidden) {
+    escape_except(text, None)
+}
+
+/// Like [`printable`] for serialised JSON, whose meaning does not change. Line feeds are kept, because they occur only
+/// between tokens.
+#[must_use]
+pub fn printable_json(json: &str) -> Cow<'_, str> {
+    // Long lines of Base64 are checked faster as bytes. JSON itself escapes the other ASCII control characters.
+    if json.is_ascii() && !json.contains('\u{7f}') {
+        return json.into();
+    }
+    escape_except(json, Some('\n'))
+}
+
+fn escape_except(text: &str, kept: Option<char>) -> Cow<'_, str> {
+    let characters = || classify(text).map(|(character, disguises)| (character, disguises && Some(character) != kept));
+    if !characters().any(|(_, escapes)| escapes) {
         return text.into();
     }
     let mut escaped = String::with_capacity(text.len());
-    for character in text.chars() {
-        if is_hidden(character) {
-            escaped.extend(character.escape_default());
-        } else {
-            escaped.push(character);
+    for (character, escapes) in characters() {
+        match character {
+            _ if !escapes => escaped.push(character),
+            '\n' | '\r' | '\t' => escaped.extend(character.escape_default()),
+            _ => escaped.extend(character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}"))),
         }
     }
     escaped.into()
 }
 
-/// Escapes the [hidden](is_hidden) characters that serialised JSON may still contain, without changing its meaning.
-/// Line feeds are kept, because they occur only between tokens.
-#[must_use]
-pub fn printable_json(json: &str) -> Cow<'_, str> {
-    let needs_escape = |character: char| character != '\n' && is_hidden(character);
-    // Long lines of Base64 are checked faster as bytes. JSON itself escapes the other ASCII control characters.
-    if (json.is_ascii() && !json.contains('\u{7f}')) || !json.contains(needs_escape) {
-        return json.into();
-    }
-    let mut escaped = String::with_capacity(json.len());
-    for character in json.chars() {
-        if needs_escape(character) {
-            escaped.extend(character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")));
-        } else {
-            escaped.push(character);
-        }
-    }
-    escaped.into()
-}
-
-/// Quotes text as one word for a POSIX shell. The result has no hidden characters.
+/// Quotes text as one word for a POSIX shell. The result [needs no escapes](needs_escapes).
 #[must_use]
 pub fn shell_word(text: &str) -> Cow<'_, str> {
     if !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:@+,".contains(c)) {
         return text.into();
     }
-    if !text.contains(is_hidden) {
+    if !needs_escapes(text) {
         return format!("'{}'", text.replace('\'', r"'\''")).into();
     }
     let mut quoted = "$'".to_owned();
-    for character in text.chars() {
-        if is_hidden(character) || matches!(character, '\'' | '\\') {
+    for (character, disguises) in classify(text) {
+        if disguises || matches!(character, '\'' | '\\') {
             quoted.extend(character.encode_utf8(&mut [0; 4]).bytes().map(|byte| format!("\\{byte:03o}")));
         } else {
             quoted.push(character);
@@ -115,9 +127,41 @@ mod tests {
 
     #[test]
     fn only_hidden_characters_are_escaped() {
-        assert_eq!(printable("a\u{1b}[31m\r\n\u{202e}"), r"a\u{1b}[31m\r\n\u{202e}");
+        assert_eq!(printable("a\u{1b}[31m\r\n\u{202e}"), r"a\u001b[31m\r\n\u202e");
         for text in ["bob's \"box\"", r"CORP\web1", "नोड-1", "e\u{301}"] {
             assert_eq!(printable(text), text);
+        }
+    }
+
+    #[test]
+    fn ordinary_spelling_stays_as_written() {
+        for text in [
+            "山田\u{3000}太郎",
+            "می\u{200c}خواهم",
+            "👩\u{200d}💻",
+            "👩🏽\u{200d}⚕\u{fe0f} 🏳\u{fe0f}\u{200d}🌈",
+            "🏴\u{e0067}\u{e0062}\u{e0073}\u{e0063}\u{e0074}\u{e007f}",
+            "ශ්\u{200d}රී അവന്\u{200d}",
+            "ភាសា\u{200b}ខ្មែរ",
+            "«\u{a0}10\u{202f}000\u{a0}€\u{202f}!\u{a0}»",
+        ] {
+            let json = format!("\"{text}\"");
+            assert_eq!((&*printable(text), &*printable_json(&json)), (text, &*json));
+            assert_eq!(shell_word(text), format!("'{text}'"));
+        }
+    }
+
+    #[test]
+    fn the_same_characters_are_escaped_where_they_only_disguise() {
+        for (text, shown) in [
+            ("ad\u{200d}min\u{200c}", r"ad\u200dmin\u200c"),
+            ("a\u{3000}b\u{a0}c\u{200b}", r"a\u3000b\u00a0c\u200b"),
+            ("👩\u{200d}\u{200d}💻\u{200d}", r"👩\u200d\u200d💻\u200d"),
+            ("م\u{202e}م\u{200f}م\u{61c}\u{200c}م", r"م\u202eم\u200fم\u061c\u200cم"),
+            ("🏴\u{e0061}\u{e007f}", r"🏴\udb40\udc61\udb40\udc7f"),
+        ] {
+            assert_eq!(printable(text), shown);
+            assert_eq!(serde_json::from_str::<String>(&format!("\"{shown}\"")).ok().as_deref(), Some(text));
         }
     }
 

@@ -249,7 +249,7 @@ async fn entries_that_the_node_cannot_decode_keep_their_bytes() {
     let backup = source.export();
 
     for app in [single(with_types).await, on_backend(&MemoryBackend::default(), with_types).await] {
-        app.import(&backup, "", 0, &["1 key added", r"map/\u{1b}: WARNING: this node cannot decode"]);
+        app.import(&backup, "", 0, &["1 key added", r"map/\u001b: WARNING: this node cannot decode"]);
         assert_eq!(app.export(), backup);
     }
 }

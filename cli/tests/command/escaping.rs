@@ -5,7 +5,7 @@
 
 use std::process::{Command, Output, Stdio};
 
-use annulus_core::escape::{is_hidden, printable, shell_command};
+use annulus_core::escape::{is_hidden, needs_escapes, printable, shell_command};
 use annulus_testkit::child_process::ChildGuard;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
@@ -55,7 +55,7 @@ fn a_shell_reads_suggested_arguments_back_unchanged() {
     assert_eq!(printable(&line), line, "printing the suggestion does not alter it");
     for name in &names {
         let shown = printable(name);
-        assert!(!shown.contains(is_hidden) && printable(&shown) == shown, "{name:?}");
+        assert!(!needs_escapes(&shown) && printable(&shown) == shown, "{name:?}");
     }
     let output = Command::new("bash").args(["-c", &line]).output().unwrap();
     assert_eq!(text_of(&output), format!("--\0{}\0", names.join("\0")));

@@ -275,7 +275,7 @@ fn faulty_endpoints_give_unknown_with_the_reason() {
 
     let hostile = cortex(config.replace("distributor,ingester,querier", r#""\e[2J""#), "1-wired");
     let run = inspect_with(&[], &[&hostile.host]);
-    run.assert_unknown("\\u{1b}[2J");
+    run.assert_unknown("\\u001b[2J");
     assert!(!run.stdout.contains('\u{1b}'));
 }
 
