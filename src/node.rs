@@ -403,6 +403,12 @@ impl Node {
         self.system.reloads.subscribe()
     }
 
+    /// Returns the open browser sessions, which all of the node's HTTP servers share.
+    #[cfg(feature = "http")]
+    pub(crate) fn sessions(&self) -> &crate::actors::system::sessions::Sessions {
+        &self.system.sessions
+    }
+
     /// Spawns a task on the node's runtime.
     #[cfg(feature = "http")]
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {

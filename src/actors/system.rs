@@ -22,6 +22,8 @@ mod offload;
 pub(crate) mod partition_rings;
 mod placement_check;
 pub(crate) mod rings;
+#[cfg(feature = "http")]
+pub(crate) mod sessions;
 mod sharding_setup;
 pub(super) mod shutdown;
 mod spawner;
@@ -118,6 +120,9 @@ pub(crate) struct System {
     pub(crate) leaving: AtomicBool,
     /// Number of reload requests.
     pub(crate) reloads: watch::Sender<u64>,
+    /// The open browser sessions.
+    #[cfg(feature = "http")]
+    pub(crate) sessions: sessions::Sessions,
     /// The result of leaving, once finished.
     pub(crate) left: OnceLock<LeaveReport>,
     pub(crate) file_locks: FileLocks,

@@ -15,13 +15,13 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use tokio::time::timeout;
 
 use super::auth::admin::Admin;
-use super::auth::session::constant_time_eq;
+use super::auth::session::{Session, constant_time_eq};
 use super::call::{Call, Form, wants_page};
 use super::error::ApiError;
 use super::pages;
 use super::response::Response;
 use super::route::{Route, RouteMatch};
-use super::sse::Streams;
+use super::sse::{self, Streams};
 use super::state::{ApiShared, FleetCache};
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::node::{Node, Severity};
@@ -115,7 +115,11 @@ impl Api {
             Some(path) if path.starts_with('/') => path,
             _ => "",
         };
-        let answered = self.dispatch(&head, path, body).await;
+        let session = self.shared.admin.session(&head.headers, &self.shared.node);
+        let answered = self.dispatch(&head, path, body).await.map(|response| match session {
+            Some(session) => sse::end_with(response, session.ended),
+            None => response,
+        });
         answered.unwrap_or_else(|error| pages::failure(&head, path, &error).unwrap_or_else(|| error.into()))
     }
 
@@ -132,7 +136,7 @@ impl Api {
         }
         let node = &self.shared.node;
         if found.route.shows_values() && node.config().http.protect_values {
-            self.shared.admin.check_read(head, node.env().now())?;
+            self.shared.admin.check_read(head, node)?;
         }
         let body = if matches!(head.method, Method::GET | Method::HEAD) {
             Bytes::new()
@@ -160,7 +164,7 @@ impl Api {
         if route.is_login() {
             return read(head, body, MAX_LOGIN_BODY).await;
         }
-        let Some(mark) = self.shared.admin.session(&head.headers, self.shared.node.env().now()) else {
+        let Some(Session { mark, .. }) = self.shared.admin.session(&head.headers, &self.shared.node) else {
             return Err(refused);
         };
         let body = read(head, body, MAX_BODY).await?;

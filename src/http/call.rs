@@ -9,7 +9,7 @@ use ::http::request::Parts;
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::auth::caller::{OverTls, is_from_other_origin, is_from_unknown_page};
+use super::auth::caller::{is_from_other_origin, is_from_unknown_page};
 use super::auth::session::Visitor;
 use super::error::ApiError;
 use super::state::ApiShared;
@@ -54,6 +54,10 @@ impl Call {
         })
     }
 
+    pub(super) fn head(&self) -> &Parts {
+        &self.head
+    }
+
     pub(super) fn headers(&self) -> &HeaderMap {
         &self.head.headers
     }
@@ -63,15 +67,20 @@ impl Call {
         self.root.get_or_init(|| root_from(self.depth))
     }
 
+    /// Returns the request's path and query, relative to the root.
+    pub(super) fn target(&self) -> String {
+        target_from(&self.head, self.depth)
+    }
+
     /// Returns the client's permissions.
     pub(super) fn visitor(&self) -> &Visitor {
-        self.visitor.get_or_init(|| self.shared.admin.visitor(&self.head, self.node().env().now()))
+        self.visitor.get_or_init(|| self.shared.admin.visitor(&self.head, self.node()))
     }
 
     /// Returns how much the client may see.
     pub(super) fn disclosure(&self) -> Disclosure {
         let without_token = Disclosure::without_token(&self.node().config().http);
-        let may_read = || self.shared.admin.check_read(&self.head, self.node().env().now()).is_ok();
+        let may_read = || self.shared.admin.check_read(&self.head, self.node()).is_ok();
         if without_token.hides_values() && may_read() { Disclosure::Everything } else { without_token }
     }
 
@@ -92,10 +101,6 @@ impl Call {
             ));
         }
         self.refuse_other_origins()
-    }
-
-    pub(super) fn over_tls(&self) -> bool {
-        self.head.extensions.get::<OverTls>().is_some()
     }
 
     /// Returns `true` if the client wants HTML instead of JSON.
@@ -185,6 +190,20 @@ pub(super) fn relative_root(path: &str) -> String {
     root_from(depth(path))
 }
 
+/// Returns the path and query of a request for `path`, relative to the root.
+pub(super) fn relative_target(head: &Parts, path: &str) -> String {
+    target_from(head, depth(path))
+}
+
+/// Leaves out the parameter `done`, because it reports the result of an earlier form.
+fn target_from(head: &Parts, depth: usize) -> String {
+    let path = head.uri.path();
+    let start = path.rmatch_indices('/').take(depth).last().map_or(path.len(), |(slash, _)| slash + 1);
+    let pairs = head.uri.query().unwrap_or_default().split('&');
+    let query = pairs.filter(|pair| !pair.is_empty() && !pair.starts_with("done=")).collect::<Vec<_>>().join("&");
+    format!("{}{}{query}", &path[start..], if query.is_empty() { "" } else { "?" })
+}
+
 fn depth(path: &str) -> usize {
     path.bytes().filter(|byte| *byte == b'/').count()
 }
@@ -214,9 +233,17 @@ pub(super) fn encode(text: &str) -> String {
     utf8_percent_encode(text, COMPONENT_ESCAPES).to_string()
 }
 
-/// Percent-encodes a path, keeping its slashes.
-pub(super) fn encode_path(text: &str) -> String {
-    text.split('/').map(encode).collect::<Vec<_>>().join("/")
+/// Percent-encodes a name as one segment of a path. Returns `None` for the empty name, `.` and `..`, because browsers
+/// resolve those even when they are encoded.
+pub(super) fn encode_segment(name: &str) -> Option<String> {
+    (!matches!(name, "" | "." | "..")).then(|| encode(name))
+}
+
+/// Like [`encode_segment`], for a parameter that may contain slashes. Keeps the slashes, unless a browser or a proxy
+/// would then resolve the path to another name.
+pub(super) fn encode_path(name: &str) -> Option<String> {
+    let segments: Option<Vec<_>> = name.split('/').map(encode_segment).collect();
+    segments.map(|segments| segments.join("/")).or_else(|| encode_segment(name))
 }
 
 /// All characters except RFC 3986's unreserved ones.
@@ -258,6 +285,26 @@ mod tests {
     fn links_find_the_root_from_everywhere() {
         for (path, root) in [("/", "./"), ("/ring", "./"), ("/ring/a%2Fb", "../"), ("/store/a/b", "../../")] {
             assert_eq!(relative_root(path), root, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_path_has_no_segments_that_a_browser_resolves() {
+        for (name, path) in [("a/b c", "a/b%20c"), ("a/../b", "a%2F..%2Fb"), ("a/.", "a%2F."), ("/a//", "%2Fa%2F%2F")] {
+            assert_eq!(encode_path(name).as_deref(), Some(path));
+        }
+        assert_eq!([encode_path(".."), encode_segment(".")], [None, None]);
+    }
+
+    #[test]
+    fn a_target_is_relative_to_the_mount_point() {
+        for (uri, path, target) in [
+            ("/x/", "/", ""),
+            ("/x/ring/a?done=b&key=c", "/ring/a", "ring/a?key=c"),
+            ("/store?done=b", "/store", "store"),
+        ] {
+            let head = ::http::Request::get(uri).body(()).unwrap().into_parts().0;
+            assert_eq!(relative_target(&head, path), target);
         }
     }
 

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::http::header::CONTENT_TYPE;
 use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::{StreamExt, stream};
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -17,6 +19,8 @@ use crate::node::Node;
 /// Interval between keep-alive comments, which keep proxies from closing the stream and detect disconnected clients.
 /// Clients rely on it to detect a silent node, so it must not grow.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(15);
+
+const EVENT_STREAM: &str = "text/event-stream";
 
 /// Maximum concurrent streams.
 const MAX_STREAMS: usize = 256;
@@ -42,7 +46,7 @@ impl Streams {
         node: &Node,
         items: impl Stream<Item = T> + Send + 'static,
     ) -> Result<Response, ApiError> {
-        Ok(self.reserve()?.begin(node, "text/event-stream", frames(items)))
+        Ok(self.reserve()?.begin(node, EVENT_STREAM, frames(items)))
     }
 
     /// Takes a slot. Call it before any costly preparation of a stream.
@@ -82,6 +86,14 @@ impl StreamSlot {
         });
         response::stream(content_type, body)
     }
+}
+
+/// If the response is a stream of events, ends it when `ended` is cancelled.
+pub(super) fn end_with(response: Response, ended: CancellationToken) -> Response {
+    if response.headers().get(CONTENT_TYPE).is_none_or(|kind| kind != EVENT_STREAM) {
+        return response;
+    }
+    response.map(|body| StreamBody::new(BodyStream::new(body).take_until(ended.cancelled_owned())).boxed_unsync())
 }
 
 /// Encodes each item as a `data:` line of JSON. An initial comment signals that the subscription is active.

@@ -139,7 +139,7 @@ async fn hostile_names_are_escaped_on_every_page() {
         assert!(html.starts_with("<!DOCTYPE html>") && html.contains("<h1>"), "{path}");
     }
     let (_, shown) = page(&node, "/ring/ingester").await;
-    assert!(shown.contains("a\\u{202e}b\\u{a}\\u{200b}c") && shown.contains("▲ unhealthy"), "{shown}");
+    assert!(shown.contains("a\\u202eb\\n\\u200bc") && shown.contains("▲ unhealthy"), "{shown}");
     node.stop().await;
 }
 

@@ -71,6 +71,12 @@ async fn body_of(response: Response) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
+/// Removes the link to the login page, which only repeats the target that the client sent.
+fn without_login_link(body: String) -> String {
+    let parts = body.split_once("login?next=").and_then(|(before, rest)| Some([before, rest.split_once('"')?.1]));
+    parts.map(|parts| parts.concat()).unwrap_or(body)
+}
+
 /// Returns the targets that request a route with each of the [`QUERIES`].
 fn targets(path: &str, message_id: u64) -> Vec<String> {
     let message_id = message_id.to_string();
@@ -104,7 +110,8 @@ async fn routes_with_secret(
                 for accept in [AS_PAGE, AS_JSON] {
                     let response = send(api, method.clone(), &target, &[credentials, &[accept]].concat(), "").await;
                     let head = format!("{:?}", response.headers());
-                    let is_shown = head.contains(SECRET) || body_of(response).await.contains(SECRET);
+                    let is_shown =
+                        head.contains(SECRET) || without_login_link(body_of(response).await).contains(SECRET);
                     found.extend(is_shown.then_some(route.path));
                 }
             }
@@ -315,6 +322,32 @@ fn a_browser_sees_values_after_a_login() {
     for target in [&page, "/", "/api/v1/kv?watch=true&prefix=annulus/kv/"] {
         assert!(scene.text(target, &[AS_PAGE, ("cookie", cookie)]).contains(SECRET), "{target}");
     }
+}
+
+#[test]
+fn a_logout_ends_the_session_and_its_streams_in_every_server_of_the_node() {
+    let scene = Scene::start(true);
+    scene.fill();
+    scene.cluster.run(async {
+        let login = send(&scene.api, Method::POST, "/login", &[], &format!("token={TOKEN}")).await;
+        let cookie = ("cookie", login.headers()["set-cookie"].to_str().unwrap().split(';').next().unwrap());
+        let value = format!("/api/v1/kv/{KEY}");
+        // actix-web creates one API for each worker.
+        let [worker, other_node] = [0, 1].map(|number| Api::new(scene.cluster.node(number).clone()));
+        assert_eq!(get(&worker, &value, &[cookie]).await.status(), 200);
+        assert_eq!(get(&other_node, &value, &[cookie]).await.status(), 401);
+        let watch = get(&worker, &format!("{value}?watch=true"), &[cookie]).await;
+        assert_eq!(watch.status(), 200);
+
+        let page = body_of(get(&scene.api, "/", &[AS_PAGE, cookie]).await).await;
+        let mark = page.split("name=\"mark\" value=\"").nth(1).unwrap().split('"').next().unwrap();
+        assert_eq!(send(&scene.api, Method::POST, "/logout", &[cookie], &format!("mark={mark}")).await.status(), 303);
+        for api in [&scene.api, &worker] {
+            assert_eq!(get(api, &value, &[cookie]).await.status(), 401);
+        }
+        let rest = tokio::time::timeout(Duration::from_secs(5), watch.into_body().collect()).await;
+        assert!(rest.is_ok(), "the watch outlived the session");
+    });
 }
 
 #[test]

@@ -107,7 +107,7 @@ fn the_page_lists_a_large_table_in_parts() {
     let cluster = start(1, 600, Duration::ZERO, |builder| builder);
     let rows = |target: &str| page(&cluster, target).matches("<td>running</td>").count();
     assert_eq!([rows("/shards"), rows("/shards?from=512"), rows("/shards?from=99999")], [512, 88, 88]);
-    assert!(page(&cluster, "/shards").contains("from=512\">512–599</a>"));
+    assert!(page(&cluster, "/shards").contains("from=512#shards-0\">512–599</a>"));
 }
 
 /// Locates a key of each of these shards on its owner, twenty times a second.

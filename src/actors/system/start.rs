@@ -327,6 +327,8 @@ impl System {
             revision: extras.revision,
             leaving: AtomicBool::new(false),
             reloads: watch::Sender::new(0),
+            #[cfg(feature = "http")]
+            sessions: super::sessions::Sessions::default(),
             file_locks,
             left: OnceLock::new(),
             env,

@@ -10,13 +10,13 @@ use std::time::Duration;
 use ::http::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
 use ::http::request::Parts;
 use ::http::{HeaderMap, StatusCode};
-use annulus_core::clock::Now;
 use arc_swap::ArcSwap;
+use rand::RngExt as _;
 use subtle::ConstantTimeEq;
 
 use super::caller::{host, host_of_target, is_on_this_host, non_local_reason};
 use super::hosts::{Host, Hosts};
-use super::session::{self, Visitor};
+use super::session::{self, Session, Visitor};
 use super::token::{AdminError, Digest, digest, read};
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
@@ -126,8 +126,8 @@ impl Admin {
     }
 
     /// Returns the client's permissions.
-    pub(crate) fn visitor(&self, head: &Parts, now: Now) -> Visitor {
-        if let Some(mark) = self.session(&head.headers, now) {
+    pub(crate) fn visitor(&self, head: &Parts, node: &Node) -> Visitor {
+        if let Some(Session { mark, .. }) = self.session(&head.headers, node) {
             return Visitor::Admin { mark: Some(mark) };
         }
         match self.check_change(head) {
@@ -137,19 +137,22 @@ impl Admin {
         }
     }
 
-    /// Returns the CSRF token (`mark`) of the request's session, if it has one.
-    pub(crate) fn session(&self, headers: &HeaderMap, now: Now) -> Option<String> {
+    /// Returns the request's session, if it has one.
+    pub(crate) fn session(&self, headers: &HeaderMap, node: &Node) -> Option<Session> {
         match &**self.0.rule.load() {
-            Rule::Token(token) => session::csrf_token(token, headers, now),
+            Rule::Token(token) => session::find(node.sessions(), token, headers, node.env().now()),
             Rule::DenyAll(_) | Rule::Local => None,
         }
     }
 
-    /// Checks the admin token and starts a session. Returns the `Set-Cookie` value.
-    pub(crate) fn log_in(&self, token: &str, now: Now, over_tls: bool) -> Result<String, ApiError> {
+    /// Checks the admin token and starts a session, which replaces the request's current one. Returns the
+    /// `Set-Cookie` value.
+    pub(crate) fn log_in(&self, token: &str, head: &Parts, node: &Node) -> Result<String, ApiError> {
         match &**self.0.rule.load() {
             Rule::Token(expected) if digest(token.trim()).ct_eq(expected).into() => {
-                Ok(session::begin(expected, now, over_tls))
+                session::end(node.sessions(), expected, &head.headers);
+                let value = session::begin(node.sessions(), expected, node.env().rng().random(), node.env().now());
+                Ok(session::cookie(head, node.id(), &value))
             }
             Rule::Token(_) => Err(ApiError::forbidden("the admin token is incorrect")),
             Rule::DenyAll(reason) => Err(ApiError::forbidden(format!("changes are disabled: {reason}"))),
@@ -157,11 +160,18 @@ impl Admin {
         }
     }
 
+    /// Ends the request's session, if it has one.
+    pub(crate) fn log_out(&self, headers: &HeaderMap, node: &Node) {
+        if let Rule::Token(token) = &**self.0.rule.load() {
+            session::end(node.sessions(), token, headers);
+        }
+    }
+
     /// Checks that the request may read values and their keys under `http.protect_values`.
-    pub(crate) fn check_read(&self, head: &Parts, now: Now) -> Result<(), ApiError> {
+    pub(crate) fn check_read(&self, head: &Parts, node: &Node) -> Result<(), ApiError> {
         let rule = "this node shows values and their keys only with the admin token (http.protect_values)";
         match &**self.0.rule.load() {
-            Rule::Token(_) if self.session(&head.headers, now).is_some() => Ok(()),
+            Rule::Token(_) if self.session(&head.headers, node).is_some() => Ok(()),
             Rule::Token(_) => self.check_change(head).map_err(|refused| ApiError {
                 message: format!("{rule}: send `Authorization: Bearer TOKEN`"),
                 ..refused

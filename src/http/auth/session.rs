@@ -1,22 +1,27 @@
 //! Browser sessions. Logging in with the admin token sets a cookie that is valid for some hours.
 //!
-//! Sessions are stateless. The cookie holds its expiry time, signed with the token's digest. Changing the token ends
-//! all sessions, and every node with the same token accepts the cookie. Another site could make a browser send the
-//! cookie, so forms must also carry a CSRF token (the `mark`), which only this node's pages contain.
+//! The cookie holds a random secret. The node keeps the secret's signature under the token's digest, so a logout, a
+//! restart or a new token ends the session. No other node accepts the cookie, because it would not learn of a logout.
+//! Another site could make a browser send the cookie, so forms must also carry a CSRF token (the `mark`), which only
+//! this node's pages contain.
 
 use std::time::Duration;
 
 use ::http::HeaderMap;
 use ::http::header::COOKIE;
+use ::http::request::Parts;
 use annulus_core::clock::Now;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use subtle::ConstantTimeEq;
+use tokio_util::sync::CancellationToken;
 
-use super::token::Digest;
+use super::caller::{OverTls, host};
+use super::token::{Digest, digest};
+use crate::actors::system::sessions::Sessions;
 
-/// Name of the cookie.
-const COOKIE_NAME: &str = "annulus_session";
+/// The beginning of the cookie's name.
+const COOKIE_PREFIX: &str = "annulus_session_";
 
 /// How long a session lasts.
 const LIFETIME: Duration = Duration::from_secs(8 * 3600);
@@ -35,31 +40,57 @@ pub(crate) enum Visitor {
     Guest(String),
 }
 
-/// Returns the `Set-Cookie` value that starts a session. The cookie is limited to the current directory, `HttpOnly` and
-/// `SameSite=Strict`. It is also `Secure` if the login used TLS.
-pub(crate) fn begin(token: &Digest, now: Now, over_tls: bool) -> String {
-    let until = now.unix_secs().saturating_add_unsigned(LIFETIME.as_secs());
-    let signature = sign(token, "session", &until.to_string());
-    let secure = if over_tls { "; Secure" } else { "" };
-    format!("{COOKIE_NAME}={until}.{signature}; Max-Age={}; HttpOnly; SameSite=Strict{secure}", LIFETIME.as_secs())
+/// The open session of a request.
+pub(crate) struct Session {
+    /// The CSRF token for forms.
+    pub(crate) mark: String,
+    /// Cancelled by the logout.
+    pub(crate) ended: CancellationToken,
 }
 
-/// Returns the `Set-Cookie` value that ends a session.
-pub(crate) fn end() -> String {
-    format!("{COOKIE_NAME}=; Max-Age=0; HttpOnly; SameSite=Strict")
+/// Starts a session, and returns the value of its cookie.
+pub(super) fn begin(sessions: &Sessions, token: &Digest, secret: [u8; 32], now: Now) -> String {
+    let value = hex(&secret);
+    sessions.begin(sign(token, "session", &value), now.unix_secs().saturating_add_unsigned(LIFETIME.as_secs()));
+    value
 }
 
-/// Returns the CSRF token of the request's session, if it has a valid, unexpired one.
-pub(crate) fn csrf_token(token: &Digest, headers: &HeaderMap, now: Now) -> Option<String> {
-    let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let mut values = cookies
-        .flat_map(|all| all.split(';'))
-        .filter_map(|one| one.trim().strip_prefix(COOKIE_NAME)?.strip_prefix('='));
-    values.find_map(|value| {
-        let (until, signature) = value.split_once('.')?;
-        let lasts = until.parse::<i64>().ok()? > now.unix_secs();
-        (lasts && constant_time_eq(signature, &sign(token, "session", until))).then(|| sign(token, "mark", value))
+/// Returns the request's session, if it has an open one.
+pub(super) fn find(sessions: &Sessions, token: &Digest, headers: &HeaderMap, now: Now) -> Option<Session> {
+    cookie_values(headers).find_map(|value| {
+        let ended = sessions.find(&sign(token, "session", value), now.unix_secs())?;
+        Some(Session { mark: sign(token, "mark", value), ended })
     })
+}
+
+/// Ends the request's sessions on this node.
+pub(super) fn end(sessions: &Sessions, token: &Digest, headers: &HeaderMap) {
+    cookie_values(headers).for_each(|value| sessions.end(&sign(token, "session", value)));
+}
+
+/// Returns the values of the request's session cookies, including those of other nodes on this host.
+fn cookie_values(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    // Another application's cookie in the same header need not be ASCII.
+    let cookies = headers.get_all(COOKIE).iter().flat_map(|all| all.as_bytes().split(|byte| *byte == b';'));
+    cookies.filter_map(|one| Some(str::from_utf8(one).ok()?.trim().strip_prefix(COOKIE_PREFIX)?.split_once('=')?.1))
+}
+
+/// Returns the `Set-Cookie` value for a new session.
+pub(super) fn cookie(head: &Parts, node_id: &str, value: &str) -> String {
+    set_cookie(head, node_id, value, LIFETIME)
+}
+
+/// Returns the `Set-Cookie` value that removes the session's cookie.
+pub(crate) fn removed_cookie(head: &Parts, node_id: &str) -> String {
+    set_cookie(head, node_id, "", Duration::ZERO)
+}
+
+/// Formats a cookie that is limited to the current directory, `HttpOnly` and `SameSite=Strict`. It is also `Secure` if
+/// the request used TLS. Browsers share cookies among the ports of a host, so the name depends on the port and node.
+fn set_cookie(head: &Parts, node_id: &str, value: &str, lifetime: Duration) -> String {
+    let suffix = hex(&digest(&format!("{} {node_id}", host(head)))[..6]);
+    let secure = if head.extensions.get::<OverTls>().is_some() { "; Secure" } else { "" };
+    format!("{COOKIE_PREFIX}{suffix}={value}; Max-Age={}; HttpOnly; SameSite=Strict{secure}", lifetime.as_secs())
 }
 
 /// Compares two strings in constant time.
@@ -73,52 +104,61 @@ fn sign(token: &Digest, purpose: &str, text: &str) -> String {
     mac.update(purpose.as_bytes());
     mac.update(&[0]);
     mac.update(text.as_bytes());
-    mac.finalize().into_bytes().iter().fold(String::with_capacity(64), |hex, byte| hex + &format!("{byte:02x}"))
+    hex(&mac.finalize().into_bytes())
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use ::http::{HeaderValue, Request};
+
     use super::*;
-    use crate::http::auth::token::digest;
 
     fn cookies(value: &str) -> HeaderMap {
-        HeaderMap::from_iter([(COOKIE, value.parse().unwrap())])
+        let all = format!("a=ü; {COOKIE_PREFIX}0=other; {COOKIE_PREFIX}1={value}; c=d");
+        HeaderMap::from_iter([(COOKIE, HeaderValue::from_bytes(all.as_bytes()).unwrap())])
     }
 
     #[test]
-    fn a_session_holds_for_its_token_and_time() {
-        let token = digest("s3cret");
-        let other = digest("other");
-        let now = Now::read();
-        let cookie = begin(&token, now, false);
-        assert!(cookie.contains("; HttpOnly; SameSite=Strict") && !cookie.contains("s3cret"), "{cookie}");
-        assert!(begin(&token, now, true).ends_with("; Secure") && !cookie.contains("Secure"));
-        let value = cookie.split(';').next().unwrap();
-        let seen = cookies(&format!("a=b; {value}; c=d"));
-        let session = csrf_token(&token, &seen, now).unwrap();
-        assert_eq!(csrf_token(&token, &seen, now), Some(session.clone()), "the mark is stable within a session");
-        assert!(!value.contains(&session), "the cookie does not reveal the mark");
-        assert_eq!(csrf_token(&other, &seen, now), None);
-        let later = |by: Duration| Now { unix: now.unix + by, ..now };
-        assert!(csrf_token(&token, &seen, later(LIFETIME - Duration::from_secs(60))).is_some());
-        assert_eq!(csrf_token(&token, &seen, later(LIFETIME)), None);
-    }
-
-    #[test]
-    fn unsigned_or_forged_cookie_is_not_a_session() {
-        let token = digest("s3cret");
-        let now = Now::read();
-        let until = now.unix_secs() + 60;
-        for forged in [
-            format!("{until}."),
-            format!("{until}"),
-            ".".to_owned(),
-            format!("{until}.{}", sign(&token, "mark", "x")),
-            String::new(),
-        ] {
-            assert_eq!(csrf_token(&token, &cookies(&format!("{COOKIE_NAME}={forged}")), now), None, "{forged}");
+    fn a_session_holds_for_its_node_token_and_time() {
+        let (sessions, token, now) = (Sessions::default(), digest("s3cret"), Now::read());
+        let value = begin(&sessions, &token, [1; 32], now);
+        let seen = cookies(&value);
+        let mark_after = |by| find(&sessions, &token, &seen, Now { unix: now.unix + by, ..now }).map(|one| one.mark);
+        let mark = mark_after(Duration::ZERO).unwrap();
+        assert_ne!(mark, value, "the cookie does not reveal the mark");
+        assert_eq!(mark_after(LIFETIME - Duration::from_secs(60)), Some(mark), "the mark is stable within a session");
+        assert_eq!(mark_after(LIFETIME), None);
+        assert!(find(&sessions, &digest("other"), &seen, now).is_none());
+        assert!(find(&Sessions::default(), &token, &seen, now).is_none());
+        for unknown in ["", &hex(&[2; 32]), &sign(&token, "session", &value)] {
+            assert!(find(&sessions, &token, &cookies(unknown), now).is_none(), "{unknown}");
         }
-        assert_eq!(csrf_token(&token, &HeaderMap::new(), now), None);
+    }
+
+    #[test]
+    fn a_logout_ends_only_its_own_session() {
+        let (sessions, token, now) = (Sessions::default(), digest("s3cret"), Now::read());
+        let [first, second] = [1, 2].map(|byte| cookies(&begin(&sessions, &token, [byte; 32], now)));
+        let ended = find(&sessions, &token, &first, now).unwrap().ended;
+        end(&sessions, &token, &first);
+        assert!(ended.is_cancelled() && find(&sessions, &token, &first, now).is_none());
+        assert!(find(&sessions, &token, &second, now).is_some());
+    }
+
+    #[test]
+    fn each_node_and_port_has_its_own_cookie() {
+        let head = |host: &str| Request::get("/").header("host", host).body(()).unwrap().into_parts().0;
+        let first = cookie(&head("localhost:1"), "a", "v");
+        assert!(first.ends_with("; HttpOnly; SameSite=Strict"), "{first}");
+        assert_ne!(first, cookie(&head("localhost:2"), "a", "v"));
+        assert_ne!(first, cookie(&head("localhost:1"), "b", "v"));
+        let mut over_tls = head("localhost:1");
+        over_tls.extensions.insert(OverTls);
+        assert_eq!(cookie(&over_tls, "a", "v"), first + "; Secure");
     }
 }

@@ -1,9 +1,8 @@
-//! Formatting of dates, sizes and names for display.
+//! Formatting of dates, sizes, names and JSON for display.
 
-use std::fmt::Write as _;
 use std::time::Duration;
 
-use annulus_core::escape::is_hidden;
+use annulus_core::escape::{printable, printable_json};
 pub(super) use annulus_core::plural::count;
 pub(super) use annulus_core::wording::{ago, bytes, percent, rfc3339, rounded_duration, rounded_millis};
 use maud::{Markup, html};
@@ -24,17 +23,27 @@ pub(super) fn name(text: &str) -> Markup {
     html! { bdi { (visible(text)) } }
 }
 
-/// Escapes characters that are invisible or change how adjacent text is displayed.
+/// Escapes the characters that could disguise text. Ordinary spelling stays as written.
 pub(super) fn visible(text: &str) -> String {
-    text.chars().fold(String::with_capacity(text.len()), |mut shown, character| {
-        if is_hidden(character) {
-            // Writing into a string cannot fail.
-            let _ = write!(shown, "{}", character.escape_unicode());
-        } else {
-            shown.push(character);
+    printable(text).into_owned()
+}
+
+/// Renders JSON, or its beginning, with escapes that keep its meaning. Isolates the direction of each string that is
+/// not ASCII, because a name and a value in a right-to-left script would otherwise swap places.
+pub(super) fn json(text: &str) -> Markup {
+    let text = printable_json(text);
+    let mut is_escaped = false;
+    let parts = text.split(|character: char| {
+        let is_quote = character == '"' && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+        is_quote
+    });
+    html! {
+        @for (place, part) in parts.enumerate() {
+            @if place > 0 { "\"" }
+            @if part.is_ascii() { (part) } @else { bdi { (part) } }
         }
-        shown
-    })
+    }
 }
 
 #[cfg(test)]
@@ -47,10 +56,16 @@ mod tests {
     }
 
     #[test]
+    fn each_string_of_json_keeps_its_own_direction() {
+        let shown = json("{\"نام\": \"ä\\\"\u{202e}\\\\\",\n\"a\": \"ü").into_string().replace("&quot;", "'");
+        assert_eq!(shown, "{'<bdi>نام</bdi>': '<bdi>ä\\'\\u202e\\\\</bdi>',\n'a': '<bdi>ü</bdi>");
+    }
+
+    #[test]
     fn names_escape_html_and_invisible_characters() {
         let hostile = "<script>alert(1)</script>\u{202e}\n&\"'";
         let shown = name(hostile).into_string();
-        assert_eq!(shown, "<bdi>&lt;script&gt;alert(1)&lt;/script&gt;\\u{202e}\\u{a}&amp;&quot;'</bdi>");
+        assert_eq!(shown, "<bdi>&lt;script&gt;alert(1)&lt;/script&gt;\\u202e\\n&amp;&quot;'</bdi>");
         assert_eq!(visible("ingester-ä-東京"), "ingester-ä-東京");
     }
 }

@@ -4,10 +4,10 @@ use ::http::header::{CONTENT_SECURITY_POLICY, HeaderValue, LOCATION, REFERRER_PO
 use ::http::{StatusCode, request::Parts};
 use maud::{DOCTYPE, Markup, html};
 
-use super::display;
 use super::parts::{Tone, badge, node_link};
+use super::{display, login};
 use crate::http::auth::session::Visitor;
-use crate::http::call::{Call, relative_root, wants_page};
+use crate::http::call::{Call, relative_root, relative_target, wants_page};
 use crate::http::error::ApiError;
 use crate::http::handlers::health::state;
 use crate::http::handlers::members::membership;
@@ -129,15 +129,24 @@ fn login_status(call: &Call) -> Markup {
     html! {
         @match call.visitor() {
             Visitor::Anonymous if call.disclosure().hides_values() => {
-                " · " a href={ (root) "login" } { "log in to see values and make changes" }
+                " · " a href=(login_link(call)) { "log in to see values and make changes" }
             }
-            Visitor::Anonymous => { " · " a href={ (root) "login" } { "log in to make changes" } }
+            Visitor::Anonymous => { " · " a href=(login_link(call)) { "log in to make changes" } }
             Visitor::Guest(reason) => { " · read-only: " (reason) }
             Visitor::Admin { mark: None } => {}
             Visitor::Admin { mark: Some(_) } => {
                 form.inline method="post" action={ (root) "logout" } { (csrf_field(call)) button { "log out" } }
             }
         }
+    }
+}
+
+/// Returns the URL of the login page that leads back to the current page.
+pub(super) fn login_link(call: &Call) -> String {
+    match call.parameter("next") {
+        // This is the login page.
+        Some(next) => login::link(call.root(), next),
+        None => login::link(call.root(), &call.target()),
     }
 }
 
@@ -196,9 +205,11 @@ pub(in crate::http) fn failure(head: &Parts, path: &str, error: &ApiError) -> Op
             header { div.bar { a.brand href=(root) { "Annulus" } } }
             main id="main" tabindex="-1" {
                 h1 { (title) }
-                p.alert { (display::visible(&error.message)) }
+                p.alert id="failure" { (display::visible(&error.message)) }
                 p {
-                    @if error.status == StatusCode::UNAUTHORIZED { a href={ (root) "login" } { "Log in" } " · " }
+                    @if error.status == StatusCode::UNAUTHORIZED {
+                        a href=(login::link(&root, &relative_target(head, path))) { "Log in" } " · "
+                    }
                     a href=(root) { "Overview" }
                 }
             }

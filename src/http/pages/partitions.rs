@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use super::display::{count, name, percent, rounded_millis, visible};
 use super::layout::{csrf_field, may_change, page, see_other};
 use super::parts::{self, Tone, badge, card, form_result};
-use crate::http::call::{Call, encode};
+use crate::http::call::{Call, encode, encode_segment};
 use crate::http::error::ApiError;
 use crate::http::handlers::partitions::{self, ring, wait_until_visible};
 use crate::http::response::Response;
@@ -172,7 +172,9 @@ pub(super) fn rings(handles: &[PartitionRingHandle], root: &str) -> Markup {
             @let status = ring.status();
             @let alone = unserved(&status, &ring.owner_health());
             tr {
-                th scope="row" { a href={ (root) "partition-ring/" (encode(ring.name())) } { (name(ring.name())) } }
+                th scope="row" {
+                    (parts::link_to(root, "partition-ring", encode_segment(ring.name()), name(ring.name())))
+                }
                 td { (count(status.partitions.len(), "partition")) }
                 td { @if alone > 0 { (badge(Tone::Bad, alone)) } @else { "none" } }
                 td.text {

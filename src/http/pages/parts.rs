@@ -127,6 +127,11 @@ pub(super) fn message(text: &str) -> Markup {
     }
 }
 
+/// Renders a link to the page at `path` in `folder`. Renders only `text` if the name has no path.
+pub(super) fn link_to(root: &str, folder: &str, path: Option<String>, text: impl Render) -> Markup {
+    html! { @if let Some(path) = path { a href={ (root) (folder) "/" (path) } { (text) } } @else { (text) } }
+}
+
 /// Renders a link to another node's pages.
 pub(super) fn node_link(node: &str, api: &str) -> Markup {
     html! { a href={ (api.trim_end_matches('/')) "/" } rel="noreferrer" { (name(node)) } }

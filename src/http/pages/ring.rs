@@ -267,7 +267,7 @@ fn lookup_form(call: &Call, found: Option<&Found>) -> Markup {
     html! {
         section.card aria-labelledby="lookup" {
             h2 id="lookup" { "Key lookup" }
-            form method="get" {
+            form method="get" action="#lookup" {
                 label { "Key " input name="key" size="14" value=[call.parameter("key")]; } " "
                 label { "or hash " input name="hash" size="10" value=[call.parameter("hash")]; } " "
                 label {

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use super::display::{name, percent, visible};
 use super::layout;
 use super::parts::{self, Tone, badge, card};
-use crate::http::call::{Call, encode};
+use crate::http::call::{Call, encode_segment};
 use crate::http::error::ApiError;
 use crate::http::handlers::rings;
 use crate::http::response::Response;
@@ -33,7 +33,7 @@ pub(super) fn table(handles: &[RingHandle], root: &str) -> Markup {
             @let verdict = ring.verdict();
             @let (tone, label) = Tone::of_verdict(verdict.health, verdict.starting);
             tr {
-                th scope="row" { a href={ (root) "ring/" (encode(ring.name())) } { (name(ring.name())) } }
+                th scope="row" { (parts::link_to(root, "ring", encode_segment(ring.name()), name(ring.name()))) }
                 td { (badge(tone, label)) }
                 td {
                     (verdict.instances - verdict.dead_instances) " live"

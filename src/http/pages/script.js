@@ -1,5 +1,5 @@
-// Keeps a page up to date, shows a banner when it cannot, and links the ring's arcs to its instances. The pages also
-// work without this script.
+// Keeps a page up to date, shows a banner when it cannot, submits each form once, and links the ring's arcs to its
+// instances. The pages also work without this script.
 "use strict";
 (() => {
   const POLL_MS = 5000;
@@ -7,6 +7,11 @@
   const STALE_MS = 20000;
   // How long the result of a form stays on the page.
   const RESULT_MS = 15000;
+  // How long a submitted form blocks other submissions. The limit frees a page whose request was cancelled.
+  const SUBMIT_MS = 10000;
+  // A form that changes something, and the cause with which the node refused one.
+  const CHANGE = "form[method=post]";
+  const REFUSAL = "#refused";
 
   const html = document.documentElement;
   const banner = document.getElementById("stale");
@@ -59,24 +64,100 @@
       .then(() => setText(target, "Copied"), () => setText(target, "Not copied"));
   });
 
-  // The content is not updated while the user fills in a form, confirms an action or selects text.
-  const busy = () => {
-    const edited = all("main input").some((field) =>
-      field.type === "checkbox" ? field.checked !== field.defaultChecked : field.value !== field.defaultValue);
-    return edited || document.activeElement?.closest("main form") || find(".question") || !getSelection().isCollapsed;
+  document.addEventListener("submit", (event) => {
+    const form = event.target;
+    if (!form.matches(CHANGE)) return;
+    if (find("form[aria-busy]")) return event.preventDefault();
+    form.setAttribute("aria-busy", "true");
+    setTimeout(() => form.removeAttribute("aria-busy"), SUBMIT_MS);
+  });
+  // The second click of a double click can reach the next page, where the opposite button may be in the same place.
+  document.addEventListener("click", (event) => {
+    if (event.detail > 1 && event.target.closest(`${CHANGE} button`)) event.preventDefault();
+  });
+
+  const isEdited = (field) => {
+    if (field.type === "checkbox") return field.checked !== field.defaultChecked;
+    if (!field.options) return field.value !== field.defaultValue;
+    return field.selectedIndex !== Math.max([...field.options].findIndex((option) => option.defaultSelected), 0);
+  };
+  const fields = (root) => [...root.querySelectorAll("input:not([type=hidden], [hidden]), select, textarea")];
+  // After a refusal, the node renders the user's input as the form's default values, and marks the form.
+  const isInUse = (form) =>
+    form.matches("[aria-busy], [data-refused]") || form.contains(document.activeElement) || fields(form).some(isEdited);
+
+  // An update leaves the held elements as they are. A form in use thus keeps the hidden fields that record what the
+  // user saw, and the node refuses it if that has changed.
+  let held = [];
+  // The held elements, and the nodes with the focus or an end of the selected text. Detaching one would lose its state.
+  let anchors = [];
+  const hold = () =>
+    [all(`main ${CHANGE}`).filter(isInUse), fields(find("main")).filter(isEdited), all(`.question, ${REFUSAL}`)].flat();
+  const inside = (node, nodes) => nodes.filter((one) => node.contains(one));
+
+  // Identifies a node among its siblings across updates. A row is named by its first cell, and a form by its buttons.
+  const identity = (node) => {
+    if (!(node instanceof Element)) return node.textContent;
+    if (node.getAttribute("id")) return `${node.localName}#${node.getAttribute("id")}`;
+    const label = { tr: ":scope > :first-child", form: "button" }[node.localName];
+    const labels = label ? [...node.querySelectorAll(label)].map((one) => one.textContent) : [];
+    const attributes = ["aria-labelledby", "href", "name"].map((name) => node.getAttribute(name));
+    return JSON.stringify([node.localName, attributes, labels]);
   };
 
-  // Updates an element in place, which preserves the focus and the scroll positions.
+  // Returns the node in `fresh` that corresponds to `old`, whose preceding siblings are `earlier`.
+  const counterpart = (old, earlier, fresh) => {
+    const wanted = identity(old);
+    const alike = (nodes) => nodes.filter((node) => node.nodeName === old.nodeName && identity(node) === wanted);
+    const candidates = alike(fresh);
+    const anchor = inside(old, anchors).find((node) => node !== old && node instanceof Element);
+    const hasAnchor = (node) =>
+      [...node.querySelectorAll(anchor.localName)].some((one) => identity(one) === identity(anchor));
+    const best = anchor ? candidates.filter(hasAnchor) : [];
+    return best.length === 1 ? best[0] : candidates[alike(earlier).length];
+  };
+
+  // Reduces an element that the node no longer renders to its held parts and their headings.
+  const prune = (old) => {
+    if (held.includes(old)) return;
+    for (const child of [...old.childNodes]) {
+      if (inside(child, held).length) prune(child);
+      else if (!child.matches?.("h2, th")) child.remove();
+    }
+  };
+
+  // Pairs the children that contain an anchor by identity, and those between them by position.
+  const morphChildren = (old, fresh) => {
+    const rest = [...fresh.childNodes];
+    let earlier = [];
+    const morphEarlier = (count, next) => {
+      for (const child of earlier.slice(count)) child.remove();
+      for (const [at, child] of rest.splice(0, count).entries()) {
+        if (earlier[at]) morph(earlier[at], child);
+        else old.insertBefore(child, next);
+      }
+      earlier = [];
+    };
+    for (const child of [...old.childNodes]) {
+      const match = inside(child, anchors).length && counterpart(child, earlier, rest);
+      if (match) {
+        morphEarlier(rest.indexOf(match), child);
+        morph(child, rest.shift());
+      } else if (inside(child, held).length) prune(child);
+      else earlier.push(child);
+    }
+    morphEarlier(rest.length, null);
+  };
+
+  // Updates a node in place, which preserves the focus and the scroll positions.
   const morph = (old, fresh) => {
-    if (old.isEqualNode(fresh)) return;
+    if (held.includes(old) || old.isEqualNode(fresh)) return;
     const same = old.nodeName === fresh.nodeName && old instanceof Element
-      && ["id", "href"].every((name) => old.getAttribute(name) === fresh.getAttribute(name));
+      && ["id", "href", "name"].every((name) => old.getAttribute(name) === fresh.getAttribute(name));
     if (!same) return old.replaceWith(fresh);
     for (const name of old.getAttributeNames()) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
     for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-    const [before, after] = [[...old.childNodes], [...fresh.childNodes]];
-    for (const child of before.slice(after.length)) child.remove();
-    after.forEach((child, index) => (before[index] ? morph(before[index], child) : old.append(child)));
+    morphChildren(old, fresh);
   };
 
   const loaded = Date.now();
@@ -90,44 +171,55 @@
     const stale = failure !== null || age > STALE_MS;
     const node = banner.dataset.node;
     const minutes = Math.floor(age / 60000);
-    const since = `It shows the state at ${find("footer time").textContent}${minutes ? `, ${minutes} min ago` : ""}.`;
-    const cause = failure?.text ?? (busy() ? "Updates are paused while you use a form or select text." : "");
+    const time = find("footer time")?.textContent;
+    const since = time ? `It shows the state at ${time}${minutes ? `, ${minutes} min ago` : ""}.` : "";
     banner.hidden = !stale;
     setText(find("#stale-title"), failure?.lost ? `This page has lost its node, ${node}` : "This page is out of date");
-    setText(find("#stale-text"), `${cause} ${since}`);
+    setText(find("#stale-text"), `${failure?.text ?? ""} ${since}`);
     document.body.toggleAttribute("data-stale", stale);
     document.title = stale ? `Out of date · ${title.replace(/^[^·]*· /, "")}` : title;
     setText(find("#live"), stale ? "· not live" : "· live");
   };
 
+  const session = (page) => page.querySelector("footer [name=mark]")?.value ?? "";
+
+  // Shows a page of the node, which can be an error page.
   const apply = (page) => {
-    const parts = ["#ended-place", "header", "#other-nodes"];
-    if (!busy()) {
-      for (const details of all("details[id]")) page.getElementById(details.id)?.toggleAttribute("open", details.open);
-      const readout = page.querySelector(".readout");
-      if (readout) readout.textContent = find(".readout")?.textContent ?? "";
-      parts.push("main", "footer time");
-      updated = Date.now();
+    // After a logout, nothing may remain that only the session could see.
+    held = page.getElementById("failure") || session(page) !== session(document) ? [] : hold();
+    const { isCollapsed, anchorNode, focusNode } = getSelection();
+    anchors = [...held, document.activeElement, ...(isCollapsed ? [] : [anchorNode, focusNode])];
+    for (const details of all("details[id]")) page.getElementById(details.id)?.toggleAttribute("open", details.open);
+    const readout = page.querySelector(".readout");
+    if (readout) readout.textContent = find(".readout")?.textContent ?? "";
+    for (const part of ["#ended-place", "header", "#other-nodes", "main", "footer"]) {
+      const fresh = page.querySelector(part);
+      if (fresh || part !== "#other-nodes") morph(find(part), fresh ?? find(part).cloneNode());
     }
-    for (const part of parts) morph(find(part), page.querySelector(part));
+    updated = Date.now();
     title = page.title;
     select(selected);
   };
 
   let running = false;
+  let again = false;
   const refresh = async () => {
     if (running) return;
     running = true;
+    again = false;
     try {
       const url = new URL(location.href);
-      if (Date.now() - loaded > RESULT_MS) url.searchParams.delete("done");
+      if (Date.now() - loaded > RESULT_MS || find(REFUSAL)) url.searchParams.delete("done");
       const options = { headers: { accept: "text/html" }, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) };
       const response = await fetch(url, options);
       const page = new DOMParser().parseFromString(await response.text(), "text/html");
+      const cause = page.getElementById("failure")?.textContent;
       // A proxy may send a page of its own, such as a login form.
-      if (response.ok && page.getElementById("stale")) {
+      if (page.getElementById("stale") || (cause && response.status < 500)) {
         failure = null;
         apply(page);
+      } else if (cause) {
+        failure = { lost: false, text: `The last update failed: ${cause}.` };
       } else {
         const text = response.ok ? "Another server responded." : `The last update failed with HTTP ${response.status}.`;
         failure = { lost: response.ok || response.status >= 500, text };
@@ -137,7 +229,10 @@
     }
     running = false;
     showState();
+    if (again) refresh();
   };
+  // A request that is already running may return the state from before the change.
+  const refreshAfterChange = () => { again = true; refresh(); };
 
   // A burst of events causes one refresh. Polling updates the ages, and detects a node that hangs.
   let timer = null;
@@ -152,6 +247,15 @@
     events.onerror = soon;
   };
   document.addEventListener("visibilitychange", () => { listen(); if (!document.hidden) refresh(); });
+  // Each page announces its session, so that a logout reaches hidden tabs at once, although their timers are slowed.
+  const tabs = new BroadcastChannel(`annulus ${new URL(html.dataset.root, location.href)}`);
+  tabs.onmessage = ({ data }) => { if (data !== session(document)) refreshAfterChange(); };
+  tabs.postMessage(session(document));
+  addEventListener("pageshow", ({ persisted }) => {
+    if (!persisted) return;
+    find("form[aria-busy]")?.removeAttribute("aria-busy");
+    refreshAfterChange();
+  });
   // Hidden tabs also poll, so that their titles show the current verdict.
   setInterval(refresh, POLL_MS);
   setInterval(showState, 1000);

@@ -143,7 +143,7 @@ fn drain_form(call: &Call, table: &ShardingStatus) -> Markup {
     let action = if table.draining { "resume" } else { "drain" };
     html! {
         @if may_change(call) && takes_part(call.node(), table) {
-            form.inline method="post" {
+            form.inline method="post" action="#main" {
                 (csrf_field(call))
                 input type="hidden" name="table" value=(table.name);
                 input type="hidden" name="ring" value=(table.ring);
@@ -207,7 +207,7 @@ fn shard_list(call: &Call, table: &ShardingStatus, from: usize) -> Markup {
                 @for first in (0..total).step_by(PAGE_SIZE) {
                     @let range = format!("{first}–{}", (first + PAGE_SIZE).min(total) - 1);
                     @if first == from { strong { (range) } }
-                    @else { a href={ (link(call.root(), table)) "&from=" (first) } { (range) } }
+                    @else { a href={ (link(call.root(), table)) "&from=" (first) "#shards-0" } { (range) } }
                     " "
                 }
             }

@@ -5,13 +5,14 @@ pub(in crate::http) mod form;
 use std::collections::BTreeMap;
 use std::io;
 
-use annulus_core::kv::types::lww_map::LWW_MAP_CODEC;
+use ::http::StatusCode;
 use annulus_core::kv::Mergeable as _;
-use maud::html;
+use annulus_core::kv::types::lww_map::LWW_MAP_CODEC;
+use maud::{Markup, html};
 
-use super::display::{bytes, count, name, visible};
+use super::display::{self, bytes, count, name, visible};
 use super::layout::{may_change, page};
-use super::parts::{card, form_result};
+use super::parts::{card, form_result, link_to};
 use crate::http::call::{Call, encode, encode_path};
 use crate::http::error::ApiError;
 use crate::http::handlers::json_form::JsonForm;
@@ -50,7 +51,7 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
                     }
                 }
                 @for key in here.iter().take(MAX_KEYS) {
-                    li { a href={ (root) "store/" (encode_path(key)) } { (name(key)) } }
+                    li { (link_to(root, "store", encode_path(key), name(key))) }
                 }
             }
             @if folders.len().max(here.len()) > MAX_KEYS {
@@ -86,7 +87,12 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     }
     let key = call.name("key");
     let root = call.root();
-    let entry = kv::read(call.node(), key).await?;
+    let entry = match kv::read(call.node(), key).await {
+        Err(error) if error.status == StatusCode::NOT_FOUND && call.node().codecs().for_key(key).is_some() => {
+            return Ok(absent(&call, key));
+        }
+        entry => entry?,
+    };
     let mut excerpt = Excerpt::default();
     serde_json::to_writer_pretty(&mut excerpt, &entry.value).map_err(|error| ApiError::internal(error.to_string()))?;
     let text = String::from_utf8_lossy(&excerpt.start);
@@ -104,23 +110,38 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
                 }
             }
             @if entry.codec == LWW_MAP_CODEC { dt { "Entries" } dd { (entries(&entry.value)) } }
-            dt { "Download" } dd { a href={ (root) "api/v1/kv/" (encode_path(key)) } download { "JSON" } }
+            @if let Some(path) = encode_path(key) {
+                dt { "Download" } dd { a href={ (root) "api/v1/kv/" (path) } download { "JSON" } }
+            }
         }
         pre tabindex="0" {
-            (visible_lines(text.get(..cut.unwrap_or(text.len())).unwrap_or_default())) @if cut.is_some() { "…" }
+            (display::json(text.get(..cut.unwrap_or(text.len())).unwrap_or_default())) @if cut.is_some() { "…" }
         }
     };
     let body = html! {
-        p.lead {
-            a href={ (root) "store?prefix=" (encode(parent_prefix(key).unwrap_or_default())) } {
-                "All keys in this folder"
-            }
-        }
+        (folder_link(root, key))
         (form_result(&call))
         (card("value", "Value", &value))
         @if may_change(&call) && entry.codec == LWW_MAP_CODEC { (form::edit(&call, entry.version)) }
     };
     Ok(page(&call, "store", &visible(key), &body))
+}
+
+/// Renders the page of a key that does not exist. Unlike an error page, it stays live and shows the key once it exists.
+fn absent(call: &Call, key: &str) -> Response {
+    let body = html! {
+        (folder_link(call.root(), key))
+        (form_result(call))
+        p.notice id="absent" role="status" { "This key was deleted, or has never been written." }
+    };
+    let mut response = page(call, "store", &visible(key), &body);
+    *response.status_mut() = StatusCode::NOT_FOUND;
+    response
+}
+
+fn folder_link(root: &str, key: &str) -> Markup {
+    let folder = encode(parent_prefix(key).unwrap_or_default());
+    html! { p.lead { a href={ (root) "store?prefix=" (folder) } { "All keys in this folder" } } }
 }
 
 /// A writer that counts all bytes but keeps only the first ones. It keeps enough for one character more than a page
@@ -156,11 +177,6 @@ fn entries(map: &JsonForm) -> String {
         0 => all.to_string(),
         _ => format!("{}, plus {removed} removed (kept temporarily as tombstones)", all - removed),
     }
-}
-
-/// Escapes hidden characters but keeps line breaks.
-fn visible_lines(text: &str) -> String {
-    text.lines().map(|line| visible(line) + "\n").collect()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use crate::http::auth::session::Visitor;
 use crate::http::call::Call;
 use crate::http::handlers::messages;
 use crate::http::pages::display::{ago, bytes, count, name};
+use crate::http::pages::layout::login_link;
 use crate::http::pages::parts;
 use crate::http::types::GossipedMessage;
 
@@ -19,7 +20,7 @@ pub(crate) fn section(call: &Call) -> Markup {
     if call.disclosure().hides_values() {
         let hint = match call.visitor() {
             Visitor::Anonymous => {
-                html! { p { a href={ (call.root()) "login" } { "Log in" } " to see the messages, which name keys." } }
+                html! { p { a href=(login_link(call)) { "Log in" } " to see the messages, which name keys." } }
             }
             _ => html! { p { "The messages name keys, so other hosts need an admin token to see them." } },
         };

@@ -56,10 +56,11 @@ pub(super) fn table(call: &Call, status: &RingStatus, diagram: &Diagram<'_>) -> 
     let may = may_change(call);
     let dead = status.instances.iter().filter(|one| !one.healthy).count();
     let has_zones = status.instances.iter().any(|one| !one.zone.is_empty());
+    let only = if unhealthy { "&only=unhealthy" } else { "" };
     let head = html! {
         @for column in COLUMNS {
             th scope="col" aria-sort=[(column.id == sort).then_some("ascending")] {
-                a href={ "?sort=" (column.id) "&q=" (encode(wanted)) @if unhealthy { "&only=unhealthy" } } {
+                a href={ "?sort=" (column.id) "&q=" (encode(wanted)) (only) "#instances" } {
                     (column.title) @if column.id == "share" && has_zones { " in zone" }
                 }
             }
@@ -86,7 +87,7 @@ pub(super) fn table(call: &Call, status: &RingStatus, diagram: &Diagram<'_>) -> 
     Ok(html! {
         section.card id="instances" {
             h2 { "Instances" }
-            form method="get" {
+            form method="get" action="#instances" {
                 input type="search" name="q" value=(wanted) placeholder="Name, zone or address"
                     aria-label="Name, zone or address";
                 label { input type="checkbox" name="only" value="unhealthy" checked[unhealthy]; " only unhealthy" }
