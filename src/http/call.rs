@@ -30,6 +30,13 @@ pub(super) struct Call {
     pub(super) body: Bytes,
     root: OnceLock<String>,
     visitor: OnceLock<Visitor>,
+    refusal: Option<Refusal>,
+}
+
+/// A form that was refused. Its page shows the cause and the input.
+pub(super) struct Refusal {
+    pub(super) cause: String,
+    pub(super) form: Form,
 }
 
 impl Call {
@@ -51,6 +58,7 @@ impl Call {
             body,
             root: OnceLock::new(),
             visitor: OnceLock::new(),
+            refusal: None,
         })
     }
 
@@ -111,6 +119,17 @@ impl Call {
     /// Parses the body as a form.
     pub(super) fn form(&self) -> Result<Form, ApiError> {
         Form::parse(&self.body)
+    }
+
+    /// Turns the submission of a form into a request for the form's page. Drops the result of an earlier form.
+    pub(super) fn refused(mut self, error: &ApiError) -> Result<Self, ApiError> {
+        self.refusal = Some(Refusal { cause: error.message.clone(), form: self.form()? });
+        self.query.retain(|(name, _)| !matches!(name.as_str(), "done" | "ordered"));
+        Ok(self)
+    }
+
+    pub(super) const fn refusal(&self) -> Option<&Refusal> {
+        self.refusal.as_ref()
     }
 
     pub(super) fn node(&self) -> &Node {

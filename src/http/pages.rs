@@ -11,9 +11,10 @@
 //! | `layout.rs`, `assets.rs`, `style.css`, `script.js` | parts common to all pages |
 //! | `display.rs` | formatting of times, percentages and names |
 //! | `parts.rs` | cards, tables, badges and other components |
+//! | `forms.rs`, `store/form.rs` | the rules and responses of forms that change something, and the form of a key |
 //! | `overview.rs`, `overview/changes.rs` | the overview page and its list of recent changes |
 //! | `rings.rs`, `ring.rs`, `ring/` | the ring list, and the ring page with its drawing, table and forget form |
-//! | `migration/` | the blockers, the history and the guided migration panel of the migration page |
+//! | `migration/` | the blockers, the history, the guided migration panel and the forms of the migration page |
 //! | `members.rs`, `migration.rs`, `partitions.rs`, `shards.rs`, `store.rs`, `actors.rs`, `settings.rs` | the other pages |
 //! | `members/messages.rs` | the message history of the members page |
 //! | `login.rs` | login and logout |
@@ -22,6 +23,7 @@ pub(super) mod actors;
 pub(super) mod assets;
 mod display;
 pub(super) mod explain;
+mod forms;
 mod layout;
 pub(super) mod login;
 pub(super) mod members;

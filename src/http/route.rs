@@ -156,7 +156,7 @@ pub static ROUTES: &[Route] = routes! {
         GET pages::store::show, POST pages::store::form::write
     } values
     "/migration" "migration page; JSON as /api/v1/migration" {
-        GET pages::migration::status, POST pages::migration::guide::submit
+        GET pages::migration::status, POST pages::migration::order::submit
     } values
     "/api/v1/migration" "migration status" { GET migration::status } values
     "/api/v1/migration/history" "migration steps and mirror lag since the node started" {

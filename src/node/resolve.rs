@@ -8,6 +8,7 @@ use annulus_core::migration::Side;
 use annulus_core::migration::procedures::overwrite;
 use annulus_core::migration::values::{Difference, Overwrite, is_membership};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use super::Node;
 use crate::actors::gossip::catch_up::Keys;
@@ -40,6 +41,10 @@ pub struct Resolution {
     pub key: String,
     /// The change to each store that needs one. Empty if the stores already agree.
     pub changes: Vec<StoreChange>,
+    /// A digest of `changes`, with which an HTTP client can apply exactly the plan that it has shown. Empty if the node
+    /// runs 0.1.6.
+    #[serde(default)]
+    pub digest: String,
 }
 
 /// The change to a key in one store.
@@ -82,10 +87,20 @@ impl Node {
     /// Returns [`ResolveError`] if the node has one store or is an observer, `keep` names another store, the key does
     /// not hold an application value, a restore is incomplete, or a store fails.
     pub async fn resolve(&self, key: &str, keep: Keep) -> Result<Resolution, ResolveError> {
+        self.resolve_as_planned(key, keep, None).await
+    }
+
+    /// Like [`Node::resolve`], but refuses changes whose digest differs from `planned`.
+    pub(crate) async fn resolve_as_planned(
+        &self,
+        key: &str,
+        keep: Keep,
+        planned: Option<String>,
+    ) -> Result<Resolution, ResolveError> {
         if self.is_observer() {
             return Err(ResolveError::Refused("this node is an observer (node.observer); use another node".to_owned()));
         }
-        let resolution = self.run_resolution(key, keep, true).await?;
+        let resolution = self.run_resolution(key, keep, Mode::Write { planned }).await?;
         if let Some(mirror) = &self.system.mirror_actor {
             mirror.do_send(Resolved);
         }
@@ -97,20 +112,51 @@ impl Node {
     /// # Errors
     /// Fails like [`Node::resolve`], but works on an observer.
     pub async fn plan_resolution(&self, key: &str, keep: Keep) -> Result<Resolution, ResolveError> {
-        self.run_resolution(key, keep, false).await
+        self.run_resolution(key, keep, Mode::Plan).await
     }
 
-    async fn run_resolution(&self, key: &str, keep: Keep, writes: bool) -> Result<Resolution, ResolveError> {
+    async fn run_resolution(&self, key: &str, keep: Keep, mode: Mode) -> Result<Resolution, ResolveError> {
         let Some(shared) = self.system.mirror.clone() else {
             return Err(ResolveError::Refused("this node has only one store (kv.store is not multi)".to_owned()));
         };
         let key = key.to_owned();
-        let work = async move { Ok(Resolution { changes: resolve(&shared, &key, keep, writes).await?, key }) };
+        let work = async move {
+            let changes = resolve(&shared, &key, keep, &mode).await?;
+            Ok(Resolution { key, digest: digest(&changes), changes })
+        };
         task::spawn_on(&self.system.handle, work).await.unwrap_or(Err(StoreError::Closed(StoreName::MULTI).into()))
     }
 }
 
-async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> Result<Vec<StoreChange>, ResolveError> {
+/// Whether a resolution changes the stores.
+enum Mode {
+    Plan,
+    /// Makes the changes, unless `planned` is the digest of other changes.
+    Write {
+        planned: Option<String>,
+    },
+}
+
+impl Mode {
+    /// Returns whether to make these changes.
+    fn applies(&self, key: &str, changes: &[StoreChange]) -> Result<bool, ResolveError> {
+        match self {
+            Self::Plan => Ok(false),
+            Self::Write { planned: Some(planned) } if !changes.is_empty() && *planned != digest(changes) => {
+                Err(ResolveError::Refused(format!("{key:?} has changed since its plan was shown, and was left alone")))
+            }
+            Self::Write { .. } => Ok(true),
+        }
+    }
+}
+
+fn digest(changes: &[StoreChange]) -> String {
+    // Cannot fail: the changes have no maps, and the output is in memory.
+    let text = serde_json::to_vec(changes).unwrap_or_default();
+    Sha256::digest(text).iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+}
+
+async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, mode: &Mode) -> Result<Vec<StoreChange>, ResolveError> {
     let refuse = |reason| Err(ResolveError::Refused(reason));
     let primary = shared.view.load().primary;
     let name = |side| shared.config.name(side);
@@ -135,7 +181,7 @@ async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> 
 
     // Wait for the whole budget first, so that the values do not age between the reads and the write.
     for side in [Side::A, Side::B] {
-        shared.pace(side, READ_REQUESTS + if writes { WRITE_REQUESTS } else { 0 }).await;
+        shared.pace(side, READ_REQUESTS + if matches!(mode, Mode::Write { .. }) { WRITE_REQUESTS } else { 0 }).await;
     }
 
     let one = shared.read(first, key).await;
@@ -143,7 +189,7 @@ async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> 
     if keep == Keep::Nothing && Scope::of_key(&shared.codecs, key).is_some() {
         let is_undecodable = [&one, &other].iter().any(|read| matches!(read, Err(StoreError::Decode { .. })));
         if is_undecodable || shared.has_folder(Side::A, key).await? || shared.has_folder(Side::B, key).await? {
-            return Ok(discard_foreign(shared, key, writes).await?);
+            return discard_foreign(shared, key, mode).await;
         }
     }
 
@@ -167,6 +213,7 @@ async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> 
         return Ok(changes);
     }
     let kept = other.clone().filter(|_| keep != Keep::Nothing);
+    let mut writes = Vec::new();
     for (side, seen) in [(first, one), (first.other(), other)] {
         let difference = Difference::between(kept.as_ref(), seen.as_ref(), now);
         if difference.is_empty() {
@@ -174,7 +221,10 @@ async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> 
         }
         let (written, removed) = difference.edits(kept.as_ref(), now);
         changes.push(StoreChange { store: name(side), written, removed, deletes_key: kept.is_none() });
-        if writes {
+        writes.push((side, seen));
+    }
+    if mode.applies(key, &changes)? {
+        for (side, seen) in writes {
             write(shared, side, key, seen, kept.clone()).await?;
         }
     }
@@ -182,20 +232,24 @@ async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> 
 }
 
 /// Deletes a key that holds something other than a value: undecodable bytes, or the empty marker of a folder.
-async fn discard_foreign(shared: &MirrorShared, key: &str, writes: bool) -> Result<Vec<StoreChange>, StoreError> {
+async fn discard_foreign(shared: &MirrorShared, key: &str, mode: &Mode) -> Result<Vec<StoreChange>, ResolveError> {
     let primary = shared.view.load().primary;
     let now = shared.env.now();
     let mut changes = Vec::new();
+    let mut stores = Vec::new();
     for side in [primary, primary.other()] {
         let store = shared.side(side);
         let removed = match shared.read(side, key).await {
             Ok(Some(value)) => Difference::between(None, Some(&value), now).edits(None, now).1,
             Ok(None) if !shared.has_folder(side, key).await? => continue,
             Ok(None) | Err(StoreError::Decode { .. }) => Vec::new(),
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         };
         changes.push(StoreChange { store: store.name(), written: Vec::new(), removed, deletes_key: true });
-        if writes {
+        stores.push(store);
+    }
+    if mode.applies(key, &changes)? {
+        for store in stores {
             store.delete(key).await?;
         }
     }

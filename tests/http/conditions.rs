@@ -64,12 +64,12 @@ fn the_form_marks_its_condition_as_local_in_gossip() {
 
     let version = page.split(r#"name="version" value=""#).nth(1).unwrap().split('"').next().unwrap();
     let submit = |fields: &str| {
-        send(&cluster, 0, Method::POST, target, None, &format!("version={version}&entry=b&value=2{fields}")).status
+        send(&cluster, 0, Method::POST, target, None, &format!("version={version}&entry=b{fields}")).status
     };
     // A page from before a flip has promised more than gossip can check.
-    assert_eq!(submit(""), 422);
-    assert_eq!(submit("&condition=local"), 303);
-    assert_eq!(submit("&condition=local"), 409);
+    assert_eq!(submit("&value=2"), 422);
+    assert_eq!(submit("&value=2&condition=local"), 303);
+    assert_eq!(submit("&value=3&condition=local"), 409);
 }
 
 #[test]

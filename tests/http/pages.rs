@@ -164,9 +164,8 @@ async fn forget_form_checks_the_typed_instance_count() {
 
     let (_, question) = page(&node, "/ring/ingester?forget_unhealthy").await;
     assert!(question.contains("Forget 1 instance") && question.contains("dead 2"), "{question}");
-    let (status, _) = send(&node, ring, "forget_unhealthy=2&number=2&typed=2").await;
-    assert_eq!(status, 409, "the count differs from the one shown");
-    assert_eq!(send(&node, ring, "forget_unhealthy=1&number=1&typed=1").await.0, 303);
+    assert_eq!(send(&node, ring, "forget_unhealthy=1&number=1&typed=1").await.0, 400, "a count names no instance");
+    assert_eq!(send(&node, ring, "forget_unhealthy=1&unhealthy=dead%25202&number=1&typed=1").await.0, 303);
     assert!(wait_until(DEADLINE, async || left().await == 1).await);
     node.stop().await;
 }

@@ -271,12 +271,12 @@ fn warn(warning: Option<&str>) {
 }
 
 /// Removes an instance from the ring. The response reports whether the instance existed.
-async fn remove(client: &Client, name: &str, id: &str) -> anyhow::Result<ApiResponse<Forgotten>> {
-    client.request(Method::POST, &format!("{}/forget/{}", path(name)?, segment(id)?), None).await
+async fn remove(client: &Client, name: &str, id: &str, query: &str) -> anyhow::Result<ApiResponse<Forgotten>> {
+    client.request(Method::POST, &format!("{}/forget/{}{query}", path(name)?, segment(id)?), None).await
 }
 
 async fn forget(client: &Client, output: Format, name: &str, id: &str) -> anyhow::Result<()> {
-    let answer = remove(client, name, id).await?;
+    let answer = remove(client, name, id, "").await?;
     anyhow::ensure!(answer.forgotten, "there is no instance {} in ring {}", escape(id), escape(name));
     warn(answer.warning.as_deref());
     output.print(&answer, || format!("forgot {} in ring {}", escape(id), escape(name)))
@@ -323,7 +323,7 @@ async fn forget_unhealthy(
     let mut warning = None;
     for id in &instances {
         // It is not an error if another node has already removed the instance.
-        let answer = remove(client, name, id).await?;
+        let answer = remove(client, name, id, "?if_unhealthy=true").await?;
         if warning.is_none() {
             warning.clone_from(&answer.warning);
             warn(warning.as_deref());

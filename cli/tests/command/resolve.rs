@@ -192,6 +192,45 @@ async fn invalid_and_unauthorised_requests_change_nothing() {
     stores.node.stop().await;
 }
 
+mod slow {
+    use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+    use std::process::Stdio;
+
+    use annulus_core::escape::shell_word;
+    use annulus_testkit::child_process::clean_command;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_key_that_changes_during_the_question_is_left_alone() {
+        if clean_command("script").arg("--version").output().is_err() {
+            return annulus_testkit::skip_or_fail("the program `script` of util-linux");
+        }
+        let stores = Stores::start(|_| {}).await;
+        stores.put(OLD, "map/a", "x").await;
+        stores.put(OLD, "map/b", "x").await;
+        let command = annulus_command();
+        let line = format!(
+            "{} migrate resolve map/a map/b --discard --node {} --token-file {}",
+            shell_word(command.get_program().to_str().unwrap()),
+            stores.url,
+            shell_word(stores.token.path().to_str().unwrap())
+        );
+        let mut terminal = clean_command("script");
+        terminal.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut terminal = terminal.spawn().unwrap();
+        let mut screen = BufReader::new(terminal.stdout.take().unwrap());
+        assert!(screen.by_ref().lines().any(|line| line.unwrap().contains("Type `yes`")));
+
+        stores.put(NEW, "map/a", "y").await;
+        terminal.stdin.as_mut().unwrap().write_all(b"yes\n").unwrap();
+        let text = std::io::read_to_string(screen).unwrap();
+        assert!(!terminal.wait().unwrap().success() && text.contains("has changed since its plan"), "{text}");
+        assert_eq!([stores.entries("map/a").await, stores.entries("map/b").await], [["x", "y"], ["", ""]]);
+        stores.node.stop().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_observer_lists_keys_but_does_not_resolve_them() {
     let stores = Stores::start(|config| config.node.observer = true).await;

@@ -113,7 +113,7 @@ impl Fleet {
 pub fn compare_nodes(fleet: &mut Fleet, latest: Option<&Epoch>, version: &str, clocks: &BTreeMap<String, i64>) {
     // If no order is in progress, evaluate the next stage, so that a dry run of the next command can report its
     // blockers.
-    let in_progress = latest.filter(|epoch| epoch.step != Step::Rest || epoch.stage != epoch.goal);
+    let in_progress = latest.filter(|epoch| !epoch.is_at_goal());
     let goal = in_progress.map_or(Stage::Clean, |epoch| epoch.goal);
     for (node, ack) in fleet.nodes.iter_mut().filter_map(|(node, ack)| Some((node, ack.as_mut()?))) {
         let Some(transition) = ack.stage.toward(goal).and_then(|next| Transition::between(ack.stage, next)) else {

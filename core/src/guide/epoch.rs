@@ -200,7 +200,13 @@ impl Epoch {
     /// Returns whether the guided migration was cancelled and the runtime file applies again.
     #[must_use]
     pub fn is_released(&self) -> bool {
-        self.releases && self.step == Step::Rest && self.stage == self.goal
+        self.releases && self.is_at_goal()
+    }
+
+    /// Returns whether the fleet has reached its goal, and no step is in progress.
+    #[must_use]
+    pub fn is_at_goal(&self) -> bool {
+        self.step == Step::Rest && self.stage == self.goal
     }
 }
 

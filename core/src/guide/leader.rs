@@ -140,6 +140,33 @@ impl Leader {
     }
 }
 
+/// The view of the nodes that do not lead.
+impl Fleet {
+    /// Returns whether the fleet is in the middle of a step whose leader is dead, cut off or restarted. The step then
+    /// continues only if an operator repeats the order.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_lost_leader(&self, latest: &Epoch) -> bool {
+        // An acknowledgement of another decision may predate the node's lead.
+        let has_restarted = |ack: &Ack| !ack.leads && ack.epoch == latest.id();
+        !latest.is_at_goal() && self.nodes.get(&latest.issuer).is_none_or(|ack| ack.as_ref().is_some_and(has_restarted))
+    }
+
+    /// Estimates the milliseconds until the canaries' soak ends, or returns `None` if no soak is running. It compares
+    /// wall clocks, so it is only for display.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn soak_left(&self, latest: &Epoch, now_unix_ms: i64) -> Option<u64> {
+        let Step::Commit { only: Some(canaries), .. } = &latest.step else { return None };
+        if self.has_lost_leader(latest) || advance((&latest.id(), latest), self, false, false) != Next::Soak {
+            return None;
+        }
+        // The leader restarts the soak with each new acknowledgement of a canary.
+        let started = canaries.iter().filter_map(|node| Some(self.nodes.get(node)?.as_ref()?.unix_ms)).max()?;
+        Some(latest.soak_ms.saturating_sub(u64::try_from(now_unix_ms.saturating_sub(started)).unwrap_or(0)))
+    }
+}
+
 impl StepTimers {
     /// Returns the timers for the latest decision, given the previous timers.
     fn after(before: Option<Self>, (id, latest): (&EpochId, &Epoch), now: Instant) -> Self {

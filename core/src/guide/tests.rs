@@ -33,7 +33,7 @@ fn order(goal: Stage) -> Order {
     let reason = String::new();
     let canary = BTreeSet::new();
     let overrides = BTreeMap::new();
-    Order { goal, back: false, reason, canary, soak_ms: 0, overrides, releases: false }
+    Order { goal, back: false, reason, canary, soak_ms: 0, overrides, releases: false, if_stage: None, if_goal: None }
 }
 
 /// Returns the status of a multi store that is at `stage` with all gates open.

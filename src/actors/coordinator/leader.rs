@@ -26,9 +26,9 @@ pub(super) async fn begin(shared: Arc<GuideShared>, SetGoal(order): SetGoal) -> 
     let _turn = shared.turn.lock().await;
     shared.merge_stored_decisions(if order.back { ROLLBACK_TIMEOUT } else { STORE_TIMEOUT }).await;
     let mut fleet = shared.fleet().await;
-    let GuideOrder { goal, back, reason, canary, soak_ms, overrides, releases, check_only } = order;
+    let GuideOrder { goal, back, reason, canary, soak_ms, overrides, releases, check_only, if_stage, if_goal } = order;
     let soak_ms = soak_ms.unwrap_or(GuideOrder::SOAK_MS);
-    let order = Order { goal, back, reason, canary, soak_ms, overrides, releases };
+    let order = Order { goal, back, reason, canary, soak_ms, overrides, releases, if_stage, if_goal };
     let proposal = shared.state.lock().propose(order, &fleet, &shared.mirror.status.load())?;
     for poll in 0.. {
         match proposal.check_start(&fleet) {

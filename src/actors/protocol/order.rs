@@ -33,6 +33,12 @@ pub struct GuideOrder {
     /// Whether to only validate the order against the current state, without recording a decision.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check_only: bool,
+    /// If set, the order is rejected unless the fleet is at this stage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub if_stage: Option<Stage>,
+    /// If set, the order is rejected unless this is the fleet's current goal. A fleet at rest has its stage as its goal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub if_goal: Option<Stage>,
 }
 
 impl GuideOrder {
@@ -44,9 +50,17 @@ impl GuideOrder {
     #[must_use]
     pub fn to(goal: Stage) -> Self {
         let is_off = goal == Stage::Wired;
-        let reason = String::new();
-        let canary = BTreeSet::new();
-        let overrides = BTreeMap::new();
-        Self { goal, back: is_off, reason, canary, soak_ms: None, overrides, releases: is_off, check_only: false }
+        Self {
+            goal,
+            back: is_off,
+            reason: String::new(),
+            canary: BTreeSet::new(),
+            soak_ms: None,
+            overrides: BTreeMap::new(),
+            releases: is_off,
+            check_only: false,
+            if_stage: None,
+            if_goal: None,
+        }
     }
 }

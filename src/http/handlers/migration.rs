@@ -116,22 +116,31 @@ struct ResolveRequest {
     discard: bool,
     #[serde(default)]
     dry_run: bool,
+    /// The digest of the plan that the operator has confirmed.
+    if_digest: Option<String>,
 }
 
 pub(crate) async fn resolve(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
     let node = call.node();
     node.migration().ok_or_else(single_store_error)?;
-    let ResolveRequest { key, keep, discard, dry_run } = serde_json::from_slice(&call.body).map_err(|error| {
-        ApiError::bad_request(format!(r#"the body must be JSON such as {{"key": "a/b", "keep": "consul"}}: {error}"#))
-    })?;
+    let ResolveRequest { key, keep, discard, dry_run, if_digest } =
+        serde_json::from_slice(&call.body).map_err(|error| {
+            ApiError::bad_request(format!(
+                r#"the body must be JSON such as {{"key": "a/b", "keep": "consul"}}: {error}"#
+            ))
+        })?;
     let keep = match (keep, discard) {
         _ if key.is_empty() => return Err(ApiError::bad_request("the key is empty")),
         (Some(store), false) => Keep::Store(store),
         (None, true) => Keep::Nothing,
         _ => return Err(ApiError::bad_request(r#"the body must have either "keep": STORE or "discard": true"#)),
     };
-    let resolved = if dry_run { node.plan_resolution(&key, keep).await } else { node.resolve(&key, keep).await };
+    let resolved = if dry_run {
+        node.plan_resolution(&key, keep).await
+    } else {
+        node.resolve_as_planned(&key, keep, if_digest).await
+    };
     match resolved {
         Ok(resolution) => Ok(json(&resolution)),
         Err(ResolveError::Store(error)) => Err(error.into()),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus_core::ring::partition::PartitionRing;
+use annulus_core::ring::partition::{OwnerHealth, PartitionRing, PartitionState};
 
 use crate::http::call::Call;
 use crate::http::error::ApiError;
@@ -20,7 +20,7 @@ pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(crate) async fn change(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&[])?;
+    call.allow_only(&["if_state"])?;
     let ring = ring(call.node(), call.name("name"))?;
     let number = call.name("partition");
     let partition =
@@ -30,6 +30,7 @@ pub(crate) async fn change(call: Call) -> Result<Response, ApiError> {
             r#"the body must be {{"state": "INACTIVE"}} or {{"state_change_locked": true}}: {error}"#
         ))
     })?;
+    check_state(&ring, partition, call.parameter("if_state"), body.state)?;
     if let Some(locked) = body.state_change_locked.filter(|locked| !locked) {
         ring.lock_state(partition, locked).await?;
     }
@@ -44,9 +45,43 @@ pub(crate) async fn change(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&[])?;
+    call.allow_only(&["if_unhealthy"])?;
     let ring = ring(call.node(), call.name("name"))?;
+    if call.flag("if_unhealthy")? {
+        check_unhealthy(&ring, call.name("id"))?;
+    }
     Ok(json(&Forgotten { forgotten: forget_owner(&ring, call.name("id")).await?, warning: None }))
+}
+
+/// Fails unless the partition has the state that the client saw, or already has the `wanted` one.
+pub(crate) fn check_state(
+    ring: &PartitionRingHandle,
+    partition: i32,
+    seen: Option<&str>,
+    wanted: Option<PartitionState>,
+) -> Result<(), ApiError> {
+    let Some(seen) = seen else { return Ok(()) };
+    let seen: PartitionState = seen.parse().map_err(|error| ApiError::bad_request(format!("if_state: {error}")))?;
+    match ring.snapshot().desc().partitions.get(&partition).map(|one| one.state) {
+        Some(state) if state != seen && Some(state) != wanted => {
+            Err(ApiError::conflict(format!("nothing was changed: partition {partition} is {state} now, not {seen}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails if the owner `id`, or an owner of the instance `id`, is healthy.
+pub(crate) fn check_unhealthy(ring: &PartitionRingHandle, id: &str) -> Result<(), ApiError> {
+    let snapshot = ring.snapshot();
+    let health = ring.owner_health();
+    let is_healthy = |owner: &str| health.get(owner) == Some(&OwnerHealth::Healthy);
+    let mut remaining = snapshot.desc().clone();
+    remaining.remove_owner(id);
+    let kept: Vec<&str> = remaining.live_owners().map(|(owner, _)| &**owner).collect();
+    if snapshot.desc().live_owners().any(|(owner, _)| is_healthy(owner) && !kept.contains(&&**owner)) {
+        return Err(ApiError::conflict(format!("the owner {id} is healthy again, so it was not forgotten")));
+    }
+    Ok(())
 }
 
 /// Removes an owner, and waits briefly for the local ring snapshot to change.

@@ -105,9 +105,23 @@ async fn set_read_only(call: Call, read_only: bool) -> Result<Response, ApiError
 }
 
 pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {
-    let forgotten = ring(call.node(), call.name("name"))?.forget(call.name("id")).await?;
+    call.allow_only(&["if_unhealthy"])?;
+    let ring = ring(call.node(), call.name("name"))?;
+    let id = call.name("id");
+    if call.flag("if_unhealthy")? {
+        check_unhealthy(&ring, id)?;
+    }
+    let forgotten = ring.forget(id).await?;
     let warning = tombstone_warning(call.node()).filter(|_| forgotten);
     Ok(json(&Forgotten { forgotten, warning }))
+}
+
+/// Fails if an instance that the client saw as unhealthy has recovered.
+pub(crate) fn check_unhealthy(ring: &RingHandle, id: &str) -> Result<(), ApiError> {
+    if ring.status().instances.iter().any(|one| one.id == id && one.healthy) {
+        return Err(ApiError::conflict(format!("the instance {id} is healthy again, so it was not forgotten")));
+    }
+    Ok(())
 }
 
 /// Returns a warning if forgetting an instance through this node writes a tombstone to Consul or etcd. The node leaves

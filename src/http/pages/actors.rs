@@ -3,9 +3,10 @@
 use maud::{Markup, html};
 
 use super::display::{count, name, rounded_duration, rounded_millis, visible};
-use super::layout::{csrf_field, is_admin, page, see_other};
+use super::forms::{refusal, respond};
+use super::layout::{csrf_field, is_admin, page};
 use super::parts::{Tone, badge, form_result, table};
-use crate::http::call::{Call, encode};
+use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::handlers::actors;
 use crate::http::response::Response;
@@ -23,6 +24,7 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     let rows = html! { @for actor in &all { (row(&call, actor, drills)) } };
     let body = html! {
         (form_result(&call))
+        (refusal(&call))
         p.lead {
             "A node consists of supervised actors. A failed actor restarts with its state while others keep running. "
             "This node has been running for "
@@ -38,8 +40,8 @@ pub(in crate::http) async fn drill(call: Call) -> Result<Response, ApiError> {
     let form = call.form()?;
     let actor = form.field("actor").unwrap_or_default();
     let fault = form.field("fault").unwrap_or_default();
-    actors::fail(call.node(), actor, fault)?;
-    see_other(&format!("?done={}", encode(&format!("A fault was injected into {actor}."))))
+    let outcome = actors::fail(call.node(), actor, fault).map(|_| format!("A fault was injected into {actor}."));
+    respond(call, outcome, list).await
 }
 
 fn row(call: &Call, actor: &ActorStatus, drills: bool) -> Markup {

@@ -1,8 +1,9 @@
 //! The migration page: current stage, blockers, next step and rollback status.
 
 mod blockers;
-pub(crate) mod guide;
+mod guide;
 pub(super) mod history;
+pub(in crate::http) mod order;
 
 use annulus_core::guide::Stage;
 use annulus_core::kv::StoreName;
@@ -13,6 +14,7 @@ use maud::{Markup, html};
 
 use self::blockers::Blockers;
 use super::display::{count, date, exact_millis, name, percent, rounded_millis, visible};
+use super::forms::refusal;
 use super::layout::page;
 use super::parts::{Tone, badge, card, message, snippet};
 use crate::config::runtime::{MultiKvConfig, RuntimeConfig};
@@ -23,7 +25,7 @@ use crate::http::handlers::migration;
 use crate::http::response::Response;
 use crate::http::state::FleetQuery;
 use crate::http::types::{FleetNode, GuidedMove, MigrationStatus, Preflight, Rollback};
-use crate::node::Node;
+use crate::node::{Node, RingHandle};
 
 /// Returns the caption shown under a stage's name.
 const fn title(stage: Stage) -> &'static str {
@@ -43,15 +45,20 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
     }
     let body = match call.node().migration() {
         None => html! {
+            (refusal(&call))
             p.notice {
                 "This node has one store, " strong { (call.node().primary_store()) }
                 ". To migrate to another store, start by setting " code { "kv.store: multi" } "."
             }
         },
         Some(status) => html! {
-            (progress_bar(&status, call.node().stage().unwrap_or(Stage::Wired)))
-            @let guided = call.node().guide_status().await;
+            // This scan is slow while a store is down, so the guide's status is read after it.
             @let retirement = call.shared.fleet.retirement(call.node()).await;
+            @let guided = call.node().guide_status().await;
+            @let status = call.node().migration().unwrap_or(status);
+            (progress_bar(&status, call.node().stage().unwrap_or(Stage::Wired)))
+            (stores(call.node(), &status))
+            @if let Some(guided) = &guided { (guide::alerts(&call, guided)) } @else { (refusal(&call)) }
             // After the seal the old store is expected to go stale, so hide the gates and comparisons.
             @if let Some(over) = call.node().guided_move().filter(|guided| guided.over) {
                 (sealed_notice(&over))
@@ -63,7 +70,7 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
                 div.split {
                     div {
                         @if guided.is_none() { (next(call.node(), &status, &blockers, retirement.as_ref())) }
-                        @if let Some(own) = call.node().preflight() { (gates(&own, &fleet, &blockers)) }
+                        @if let Some(own) = call.node().preflight() { (gates(call.node(), &own, &fleet, &blockers)) }
                     }
                     div {
                         (card("mirror", "Mirror status", &figures(&status, call.node())))
@@ -72,7 +79,9 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
                 }
             }
             @if let Some(retirement) = &retirement { (card("old-store", "Old store", &remaining_uses(retirement))) }
-            @if let Some(past) = call.node().migration_history() { (history::draw(&past)) }
+            @if let Some(past) = call.node().migration_history() {
+                (history::draw(&past, &call.node().guide_log().map(|log| log.epochs).unwrap_or_default()))
+            }
         },
     };
     Ok(page(&call, "migration", "Migration", &body))
@@ -91,6 +100,27 @@ pub(super) fn summary_line(node: &Node) -> Markup {
                 @let closed = status.gates.iter().filter(|gate| !gate.open).count();
                 @if closed > 0 && status.phase == Phase::Dual { "; " (count(closed, "gate")) " not open" }
             },
+        }
+    }
+}
+
+/// Returns the old store and the new one.
+fn direction(node: &Node) -> (StoreName, StoreName) {
+    node.guided_move().map_or_else(|| node.config().kv.multi.names().into(), |guided| (guided.from, guided.to))
+}
+
+/// Renders the direction of the migration, the stores that this node uses, and their failures.
+fn stores(node: &Node, status: &MigrationStatus) -> Markup {
+    let (old, new) = direction(node);
+    let own = node.rings().iter().filter_map(RingHandle::own).find_map(|own| own.last_error.clone());
+    html! {
+        p.lead id="stores" {
+            "The migration goes from " (old) " to " (new) ". This node's primary is " strong { (status.primary) }
+            @if status.mirror_enabled && !node.is_observer() { ", and it mirrors writes to " (status.secondary) }
+            "."
+        }
+        @if let Some(error) = own {
+            p.alert id="primary-error" { strong { "▲ Writes to the primary fail: " } (message(&error)) }
         }
     }
 }
@@ -240,7 +270,7 @@ fn final_config(node: &Node, status: &MigrationStatus) -> String {
 
 /// Renders the gates that block the flip on any node. Gates that are open on all checked nodes go in a collapsed
 /// section.
-fn gates(own: &Preflight, fleet: &FleetQuery, blockers: &Blockers) -> Markup {
+fn gates(node: &Node, own: &Preflight, fleet: &FleetQuery, blockers: &Blockers) -> Markup {
     let checked = || fleet.nodes.iter().filter_map(|node| node.summary.as_ref()?.preflight.as_ref());
     // `blockers` comes from the fleet query, which may be older than `own`. Also list the gates that are
     // closed in `own` but missing from `blockers`.
@@ -260,8 +290,16 @@ fn gates(own: &Preflight, fleet: &FleetQuery, blockers: &Blockers) -> Markup {
             }
         }
     }
+    let is_back = own.to == direction(node).0;
     let body = html! {
-        p.quiet { "These checks must pass on every node before reads switch to " (own.to) "." }
+        p.quiet {
+            @if is_back {
+                "This node has flipped, so these checks judge the way back, from " (own.primary) " to " (own.to)
+                ". They do not judge the seal."
+            } @else {
+                "These checks must pass on every node before reads switch from " (own.primary) " to " (own.to) "."
+            }
+        }
         @for wrong in &fleet.wrong { p { span.warn { "▲ " } (visible(wrong)) } }
         (blockers.list()) (newer.list()) (warnings.list())
         @if !open.is_empty() {
@@ -275,7 +313,7 @@ fn gates(own: &Preflight, fleet: &FleetQuery, blockers: &Blockers) -> Markup {
             }
         }
     };
-    card("gates", "Gates", &body)
+    card("gates", &format!("Gates of the {} to {}", if is_back { "way back" } else { "flip" }, own.to), &body)
 }
 
 fn figures(status: &MigrationStatus, node: &Node) -> Markup {

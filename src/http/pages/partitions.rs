@@ -6,11 +6,12 @@ use annulus_core::ring::partition::{OwnerHealth, PartitionState};
 use maud::{Markup, html};
 
 use super::display::{count, name, percent, rounded_millis, visible};
-use super::layout::{csrf_field, may_change, page, see_other};
+use super::forms::{refusal, respond};
+use super::layout::{csrf_field, may_change, page};
 use super::parts::{self, Tone, badge, card, form_result};
-use crate::http::call::{Call, encode, encode_segment};
+use crate::http::call::{Call, Form, encode_segment};
 use crate::http::error::ApiError;
-use crate::http::handlers::partitions::{self, ring, wait_until_visible};
+use crate::http::handlers::partitions::{self, check_state, ring, wait_until_visible};
 use crate::http::response::Response;
 use crate::http::types::{ChangePartition, PartitionRingStatus, PartitionStatus};
 use crate::node::PartitionRingHandle;
@@ -29,9 +30,10 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
             "partitions. Reads also use INACTIVE partitions."
         }
         (form_result(&call))
+        (refusal(&call))
         @for (owner, partition) in &status.owners_of_missing {
             div.alert {
-                "▲ " (name(owner)) " owns partition " (partition) ", which does not exist. " (forget_form(&call, owner))
+                "▲ " (name(owner)) " owns partition " (partition) ", which does not exist. " (forget_form(&call, owner, health.get(owner) != Some(&OwnerHealth::Healthy)))
             }
         }
         @if !status.partitions.iter().any(|one| one.state == PartitionState::Active) {
@@ -45,25 +47,34 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
 
 /// Handles the page's forms. The forms that change a partition use the same field names as dskit's page.
 pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
+    let outcome = change(&call).await;
+    respond(call, outcome, show).await
+}
+
+async fn change(call: &Call) -> Result<String, ApiError> {
     let form = call.form()?;
     let ring = ring(call.node(), call.name("name"))?;
     if let Some(id) = form.field("forget") {
-        let outcome = if partitions::forget_owner(&ring, id).await? { "was forgotten" } else { "is not an owner" };
-        return see_other(&format!("?done={}", encode(&format!("{} {outcome}.", visible(id)))));
+        if form.field("if_unhealthy") == Some("true") {
+            partitions::check_unhealthy(&ring, id)?;
+        }
+        let was_found = partitions::forget_owner(&ring, id).await?;
+        return Ok(format!("{} {}.", visible(id), if was_found { "was forgotten" } else { "is no longer an owner" }));
     }
     let number = form.field("partition_id").unwrap_or_default();
     let partition: i32 = number
         .parse()
         .map_err(|_| ApiError::bad_request(format!("partition_id={number:?} is not a partition number")))?;
     let done = match form.field("action") {
-        Some("change_state") => change_state(&ring, partition, form.field("partition_state")).await?,
+        Some("change_state") => change_state(&ring, partition, &form).await?,
         Some("change_state_and_lock") => {
-            let done = change_state(&ring, partition, form.field("partition_state")).await?;
+            let done = change_state(&ring, partition, &form).await?;
             ring.lock_state(partition, true).await?;
             format!("{done} Its state is locked.")
         }
         Some("state_change_lock") => {
             let locked = form.field("locked") == Some("true");
+            check_state(&ring, partition, form.field("if_state"), None)?;
             ring.lock_state(partition, locked).await?;
             let change = ChangePartition { state_change_locked: Some(locked), ..ChangePartition::default() };
             wait_until_visible(&ring, partition, &change).await;
@@ -74,17 +85,18 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
             return Err(ApiError::bad_request(actions));
         }
     };
-    see_other(&format!("?done={}", encode(&done)))
+    Ok(done)
 }
 
-/// Changes a partition's state. `state` may also use dskit's naming, such as `PartitionActive`.
-async fn change_state(ring: &PartitionRingHandle, partition: i32, state: Option<&str>) -> Result<String, ApiError> {
-    let state = state.unwrap_or_default();
+/// Changes a partition's state. The form may also use dskit's naming, such as `PartitionActive`.
+async fn change_state(ring: &PartitionRingHandle, partition: i32, form: &Form) -> Result<String, ApiError> {
+    let state = form.field("partition_state").unwrap_or_default();
     let state: PartitionState = state
         .strip_prefix("Partition")
         .unwrap_or(state)
         .parse()
         .map_err(|error| ApiError::bad_request(format!("partition_state: {error}")))?;
+    check_state(ring, partition, form.field("if_state"), Some(state))?;
     ring.change_state(partition, state).await?;
     wait_until_visible(ring, partition, &ChangePartition { state: Some(state), ..ChangePartition::default() }).await;
     Ok(format!("Partition {partition} is {state}."))
@@ -124,17 +136,21 @@ fn owner(call: &Call, id: &str, health: Option<OwnerHealth>) -> Markup {
             (name(id))
             @match health.unwrap_or(OwnerHealth::Unknown) {
                 OwnerHealth::Healthy => { ", healthy" }
-                down if down.is_down() => { " " (badge(Tone::Bad, down.to_string())) " " (forget_form(call, id)) }
-                _ => { ", health unknown " (forget_form(call, id)) }
+                down if down.is_down() => { " " (badge(Tone::Bad, down.to_string())) " " (forget_form(call, id, true)) }
+                _ => { ", health unknown " (forget_form(call, id, true)) }
             }
         }
     }
 }
 
-fn forget_form(call: &Call, id: &str) -> Markup {
+fn forget_form(call: &Call, id: &str, is_unhealthy: bool) -> Markup {
     html! {
         @if may_change(call) {
-            form.inline method="post" { (csrf_field(call)) button name="forget" value=(id) { "forget " (name(id)) } }
+            form.inline method="post" {
+                (csrf_field(call))
+                input type="hidden" name="if_unhealthy" value=(is_unhealthy);
+                button name="forget" value=(id) { "forget " (name(id)) }
+            }
         }
     }
 }
@@ -149,6 +165,7 @@ fn forms(call: &Call, one: &PartitionStatus) -> Markup {
         form.inline method="post" {
             (csrf_field(call))
             input type="hidden" name="partition_id" value=(one.partition);
+            input type="hidden" name="if_state" value=(one.state);
             @if let Some(next) = next.filter(|_| !one.state_change_locked) {
                 input type="hidden" name="partition_state" value=(next);
                 button name="action" value="change_state" { "make " (next) } " "

@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use self::diagram::{Diagram, Mark};
 use super::display::{count, name, percent, visible};
+use super::forms::{refusal, respond};
 use super::layout;
 use super::parts::{self, card, form_result};
 use super::rings::lost_share;
@@ -49,6 +50,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let sets = statuses(call.node(), call.disclosure());
     let body = html! {
         (form_result(&call))
+        (refusal(&call))
         (confirmation)
         (parts::verdict(verdict.health, verdict.starting, &verdict.summary, &impact(&verdict)))
         @for set in sets.iter().filter(|set| set.ring == status.name) { (rows::card(set)) }
@@ -66,9 +68,9 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
 
 /// Handles `POST forget=ID` from the page's form or a script.
 pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
-    let form = call.form()?;
     let ring = ring(call.node(), call.name("name"))?;
-    forget::submit(&form, &ring).await
+    let outcome = forget::submit(&call.form()?, &ring).await;
+    respond(call, outcome, show).await
 }
 
 /// Returns `true` if `Accept` explicitly lists JSON, as scripts written for dskit's ring page do.

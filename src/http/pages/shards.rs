@@ -6,7 +6,8 @@ use annulus_core::sharding::LoadShares;
 use maud::{Markup, html};
 
 use super::display::{count, name, visible};
-use super::layout::{csrf_field, may_change, page, see_other};
+use super::forms::{refusal, respond};
+use super::layout::{csrf_field, may_change, page};
 use super::parts::{self, Tone, badge, card, form_result, message, share_bar};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
@@ -34,6 +35,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let body = html! {
         p.lead { "Each key belongs to a shard, and each shard runs on one instance at a time." }
         (form_result(&call))
+        (refusal(&call))
         @if tables.is_empty() {
             p.notice { "This node has no shard tables. An application starts them with " code { "Sharding::builder" } "." }
         }
@@ -48,6 +50,11 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
+    let outcome = drain_or_resume(&call).await;
+    respond(call, outcome, show).await
+}
+
+async fn drain_or_resume(call: &Call) -> Result<String, ApiError> {
     let form = call.form()?;
     let tables = select_joined(call.node(), form.field("table"), form.field("ring"))?;
     let done = match form.field("action") {
@@ -61,7 +68,7 @@ pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
         }
         _ => return Err(ApiError::bad_request("action must be drain or resume")),
     };
-    see_other(&format!("?done={}", encode(done)))
+    Ok(done.to_owned())
 }
 
 /// Renders a panel with one row per table, or nothing if the node has no tables.

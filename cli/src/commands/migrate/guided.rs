@@ -155,6 +155,13 @@ impl LeadArgs {
             if asks {
                 let warning = "Sealing stops all writes to the old store and cannot be undone.";
                 confirm("the seal", warning, io::stdin().lock())?;
+                // The answer may come after a rollback and another flip, which the operator has not observed.
+                let now: ApiResponse<GuideStatus> = client.get(PATH).await?;
+                anyhow::ensure!(
+                    now.epoch == status.epoch,
+                    "nothing was changed: the migration has moved on since the question. Check `annulus migrate log`, \
+                     then repeat the command"
+                );
             }
         }
         let (selectors, soak_ms) = canary.map(|canary| (canary.canary, canary.soak)).unwrap_or_default();
@@ -303,8 +310,7 @@ async fn follow(
             shown = line;
             shown_at = Instant::now();
         }
-        let is_at_goal = |epoch: &Epoch| epoch.step == Step::Rest && epoch.stage == epoch.goal;
-        let is_over = !status.leads && status.epoch.as_ref().is_none_or(is_at_goal);
+        let is_over = !status.leads && status.epoch.as_ref().is_none_or(Epoch::is_at_goal);
         let leads = status.leads || status.fleet.nodes.values().flatten().any(|ack| ack.leads);
         alone = if leads { 0 } else { alone + 1 };
         anyhow::ensure!(

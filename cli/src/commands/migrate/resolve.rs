@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use annulus::config::StoreName;
 use annulus::migration::Resolution;
+use annulus_core::cold::CollectMap as _;
 use annulus_core::plural::count;
 use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
@@ -62,11 +63,18 @@ impl ResolveArgs {
         ensure!(all || !named.is_empty(), "name the keys to resolve, or use --all for every key that differs");
         let selection =
             if all { Selection::All(Differences::read(&client, &named).await?) } else { Selection::Named(named) };
-        let resolver = |dry_run| Resolver { client: &client, keep: self.keep, output, report: Report::new(dry_run) };
+        let resolver = |dry_run| Resolver {
+            client: &client,
+            keep: self.keep,
+            output,
+            confirmed: None,
+            report: Report::new(dry_run),
+        };
+        let mut confirmed = None;
         if !self.dry_run && !self.yes && is_interactive() {
-            Resolver { output: Format::Json, ..resolver(true) }.confirm(&selection).await?;
+            confirmed = Some(Resolver { output: Format::Json, ..resolver(true) }.confirm(&selection).await?);
         }
-        let mut resolver = resolver(self.dry_run);
+        let mut resolver = Resolver { confirmed, ..resolver(self.dry_run) };
         let ended = resolver.resolve(&selection).await;
         // Print the report even after an error, because earlier keys have been changed.
         let report = resolver.report;
@@ -97,16 +105,22 @@ struct Resolver<'a> {
     keep: Option<StoreName>,
     /// Text is printed key by key, so that an interrupted command has shown its changes.
     output: Format,
+    /// The plan that the operator has confirmed. No other change is made.
+    confirmed: Option<Digests>,
     report: Report,
 }
 
+/// The digest of the planned changes to each key.
+type Digests = BTreeMap<String, String>;
+
 impl Resolver<'_> {
     /// Shows the result of this dry run on standard error, and asks whether to apply it.
-    async fn confirm(mut self, selection: &Selection) -> anyhow::Result<()> {
+    async fn confirm(mut self, selection: &Selection) -> anyhow::Result<Digests> {
         self.resolve(selection).await?;
         let plan: String = self.report.resolved.iter().map(|resolution| describe(resolution, true)).collect();
         (plan + &self.report.summary()).lines().for_each(print_stderr);
-        confirm("the resolution", "Removed and replaced entries cannot be recovered.", std::io::stdin().lock())
+        confirm("the resolution", "Removed and replaced entries cannot be recovered.", std::io::stdin().lock())?;
+        Ok(self.report.resolved.iter().map(|one| (one.key.clone(), one.digest.clone())).collect_map())
     }
 
     async fn resolve(&mut self, selection: &Selection) -> anyhow::Result<()> {
@@ -132,9 +146,16 @@ impl Resolver<'_> {
     async fn each(&mut self, keys: &BTreeSet<String>, retries: u32) -> anyhow::Result<()> {
         let Self { client, keep, .. } = *self;
         let dry_run = self.report.dry_run;
+        let confirmed = self.confirmed.as_ref();
         let is_stopping = Cell::new(false);
         let requests = keys.iter().take_while(|_| !is_stopping.get()).map(|key| async move {
-            let body = json!({ "key": key, "keep": keep, "discard": keep.is_none(), "dry_run": dry_run });
+            let mut body = json!({ "key": key, "keep": keep, "discard": keep.is_none(), "dry_run": dry_run });
+            match confirmed.map(|digests| digests.get(key)) {
+                Some(None) => return (key, Err(anyhow::anyhow!("no plan was shown for {}", escape(key)))),
+                // A node of 0.1.6 sends no digest, and rejects the field.
+                Some(Some(digest)) if !digest.is_empty() => body["if_digest"] = digest.as_str().into(),
+                _ => {}
+            }
             (key, send(client, body.to_string(), retries).await)
         });
         let mut responses = stream::iter(requests).buffered(CONCURRENT_KEYS);

@@ -27,6 +27,10 @@ pub struct Order {
     pub overrides: BTreeMap<String, String>,
     /// Whether control returns to the runtime file once the goal is reached.
     pub releases: bool,
+    /// The stage at which the operator saw the fleet. The order is rejected at any other.
+    pub if_stage: Option<Stage>,
+    /// The goal that the operator saw. The order is rejected if the fleet has another.
+    pub if_goal: Option<Stage>,
 }
 
 /// The reason why a migration cannot start.
@@ -75,10 +79,10 @@ impl Coordinator {
     /// [`Proposal::check_start`] succeeds.
     ///
     /// # Errors
-    /// Returns a message if the order names an unknown node or gate, if its goal cannot be reached, or if it skips the
-    /// pause after the flip or the seal.
+    /// Returns a message if the order names an unknown node or gate, if the fleet is not where the order expects it,
+    /// if its goal cannot be reached, or if it skips the pause after the flip or the seal.
     pub fn propose(&self, order: Order, fleet: &Fleet, status: &MigrationStatus) -> Result<Proposal, String> {
-        let Order { goal, back, reason, canary, soak_ms, overrides, releases } = order;
+        let Order { goal, back, reason, canary, soak_ms, overrides, releases, if_stage, if_goal } = order;
         if let Some(reason) = fleet.misnamed(&canary, &overrides) {
             return Err(reason);
         }
@@ -89,6 +93,14 @@ impl Coordinator {
             None => self.first(&follows, goal, status),
         };
         let stage = epoch.stage;
+        let heading = running.map_or(stage, |latest| latest.goal);
+        if if_stage.is_some_and(|seen| seen != stage) || if_goal.is_some_and(|seen| seen != heading) {
+            let way = if heading == stage { String::new() } else { format!(", on its way to {heading}") };
+            return Err(format!(
+                "nothing was changed: the migration has moved on, and the fleet is now at {stage}{way}. Check that \
+                 the step still applies, then repeat it"
+            ));
+        }
         if (back && goal > stage) || (!back && goal < stage) {
             let direction = if back { "a later" } else { "an earlier" };
             return Err(format!("the fleet is already at {stage}, and {goal} is {direction} stage"));

@@ -47,6 +47,16 @@ fn a_node_that_missed_the_rollback_applies_it_when_the_migration_is_cancelled() 
 }
 
 #[test]
+fn an_order_is_rejected_unless_the_fleet_is_where_the_operator_saw_it() {
+    let seen = Order { if_stage: Some(Stage::Dual), if_goal: Some(Stage::Dual), ..order(Stage::Shadow) };
+    let propose =
+        |stage, goal| following(rest(stage, goal)).propose(seen.clone(), &Fleet::default(), &status_at(stage));
+    assert!(propose(Stage::Dual, Stage::Dual).is_ok());
+    assert!(propose(Stage::Wired, Stage::Dual).unwrap_err().contains("now at wired"));
+    assert!(propose(Stage::Dual, Stage::Flipped).unwrap_err().contains("now at dual, on its way to flipped"));
+}
+
+#[test]
 fn an_order_must_not_skip_the_flip_or_the_seal() {
     for stage in Stage::ALL {
         for goal in Stage::ALL.into_iter().filter(|goal| *goal >= stage) {

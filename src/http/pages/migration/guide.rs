@@ -1,77 +1,92 @@
-//! The guided migration panel: each node's stage, and forms for the possible next stages.
+//! The guided migration panel: the fleet's step, each node's stage, and the blockers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_core::guide::{Countdown, Epoch, Stage, Step, StepCheck, summarize};
+use annulus_core::guide::{Epoch, Stage, Step, StepCheck, summarize};
+use annulus_core::kv::StoreName;
 use maud::{Markup, html};
 
 use super::blockers::Blockers;
-use crate::config::units::parse_duration;
-use crate::http::call::{Call, encode};
-use crate::http::error::ApiError;
-use crate::http::handlers::migration;
+use super::order::{self, Position};
+use crate::http::call::Call;
 use crate::http::pages::display::{count, date, exact_millis, name, rounded_millis, visible};
-use crate::http::pages::layout::{csrf_field, may_change, see_other};
-use crate::http::pages::parts::{Tone, badge, form_result, names, snippet, table};
-use crate::http::response::Response;
-use crate::http::types::{GuideLog, GuideOrder, GuideStatus};
+use crate::http::pages::forms::refusal;
+use crate::http::pages::layout::{login_link, may_change};
+use crate::http::pages::parts::{Tone, badge, message, names, snippet, table};
+use crate::http::types::{GuideLog, GuideStatus};
 use crate::node::Node;
 
-/// Returns the stage that the migration coordinator decided, and `true`. If no guided migration is in effect, returns
-/// this node's own stage, which follows its runtime files, and `false`.
-fn current_stage(node: &Node) -> (Stage, bool) {
-    match node.guided_move() {
-        Some(guided) => (guided.stage, true),
-        None => (node.stage().unwrap_or(Stage::Wired), false),
-    }
-}
-
-/// A stage that the operator can request.
-struct Choice {
-    goal: Stage,
-    /// The text of the form.
-    about: &'static str,
-    /// The text of the button.
-    action: &'static str,
-}
-
-/// Returns the stages that can be requested from this one.
-const fn available_stages(stage: Stage) -> &'static [Choice] {
-    const CANCEL: Choice = Choice { goal: Stage::Wired, about: "Cancel the migration", action: "Abort" };
-    match stage {
-        Stage::Wired => &[Choice { goal: Stage::Dual, about: "Write to both stores", action: "Mirror" }],
-        Stage::Dual => &[
-            Choice { goal: Stage::Shadow, about: "Continue until the new store has all data", action: "Backfill" },
-            CANCEL,
-        ],
-        Stage::Shadow => &[Choice { goal: Stage::Flipped, about: "Read the new store", action: "Flip" }, CANCEL],
-        Stage::Flipped => &[
-            Choice { goal: Stage::Sealed, about: "Stop using the old store (irreversible)", action: "Seal" },
-            Choice { goal: Stage::Shadow, about: "Read the old store again", action: "Roll back" },
-        ],
-        Stage::Sealed => &[Choice { goal: Stage::Clean, about: "Mark the migration as finished", action: "Finish" }],
-        Stage::Clean => &[],
-    }
-}
-
-pub(crate) fn panel(call: &Call, status: &GuideStatus) -> Markup {
-    let (stage, is_decided) = current_stage(call.node());
-    // Offer cancellation only if a decision is in effect.
-    let orders = available_stages(stage).iter().filter(|choice| is_decided || choice.goal != Stage::Wired);
+/// Renders the result of the visitor's order, and alerts for a step that has failed or has lost its leader.
+pub(super) fn alerts(call: &Call, status: &GuideStatus) -> Markup {
+    let position = Position::of(call.node(), status);
     html! {
-        (form_result(call))
+        (order::result(call, position))
+        @if let Some(epoch) = position.decision {
+            @if position.has_lost_leader { (lost_leader(call.node(), status, epoch)) }
+            @if let Some(log) = call.node().guide_log() { (setback(&log.epochs)) }
+        }
+    }
+}
+
+fn lost_leader(node: &Node, status: &GuideStatus, epoch: &Epoch) -> Markup {
+    let is_running = status.fleet.nodes.contains_key(&epoch.issuer) || epoch.issuer == node.gossip_name();
+    html! {
+        p.alert id="lost-leader" {
+            strong {
+                "▲ The leader " (if is_running { "has restarted" } else { "is dead" }) "; repeat the step "
+                (if node.is_observer() { "on another node." } else { "here." })
+            }
+            " " (name(&epoch.issuer)) " led the fleet to " (epoch.goal) ", and "
+            (if is_running { "no longer leads." } else { "has stopped or is cut off from this node." })
+            " No node takes over by itself"
+            @if matches!(epoch.step, Step::Commit { only: Some(_), .. }) {
+                ", so the canaries keep reading " (epoch.to) ", and the other nodes " (epoch.from)
+            }
+            "."
+        }
+    }
+}
+
+/// Renders an alert if the last order was given up before its goal, or if it undid the flip.
+fn setback(epochs: &[Epoch]) -> Markup {
+    let Some(latest) = epochs.last() else { return html! {} };
+    let Some(before) = epochs.iter().rfind(|epoch| epoch.goal != latest.goal) else { return html! {} };
+    let is_undone = before.stage == Stage::Flipped && latest.goal < Stage::Flipped;
+    // A leader that gives up makes the current stage the goal.
+    let is_given_up = !before.is_at_goal() && latest.goal == before.stage;
+    html! {
+        @if is_undone || is_given_up {
+            p.alert id="setback" {
+                strong {
+                    @if is_undone { "▲ The flip was reversed." }
+                    @else if before.goal == Stage::Flipped { "▲ The flip did not complete." }
+                    @else { "▲ The step to " (before.goal) " did not complete." }
+                }
+                " The fleet " (if latest.is_at_goal() { "is at " } else { "is returning to " }) (latest.goal) "."
+                @if !latest.reason.is_empty() { " Reason: " (message(&latest.reason)) }
+            }
+        }
+    }
+}
+
+pub(super) fn panel(call: &Call, status: &GuideStatus) -> Markup {
+    let position = Position::of(call.node(), status);
+    // The command for the next stage would replace an order that another node gave.
+    let next = status.next_steps.first().filter(|_| status.leads || position.unfinished().is_none());
+    html! {
         section.card aria-labelledby="guided" {
             h2 id="guided" { "Guided migration" }
-            p { (now(status.epoch.as_ref(), stage, is_decided)) }
-            @if let Some(left) = status.countdown { (countdown(left)) }
+            p { (now(status.epoch.as_ref(), position)) }
+            (countdown(call.node(), status, position))
             (nodes(status))
-            (blockers(call.node(), status, stage))
-            @if let Some(step) = status.next_steps.first() { h3 { "Next step" } (next_step(step)) }
+            (blockers(call.node(), status, position.stage))
+            @if let Some(step) = next { h3 { "Next step" } (next_step(step)) }
+            (refusal(call))
             @if call.node().is_observer() { p { "This node is an observer. To change the stage, use another node." } }
             @else if !may_change(call) {
-                p { "To change the stage, " a href={ (call.root()) "login" } { "log in" } "." }
+                p { "To change the stage, " a href=(login_link(call)) { "log in" } "." }
             }
-            @else { @for choice in orders { (stage_form(call, choice.goal, choice.about, choice.action)) } }
+            @else { (order::forms(call, status, position)) }
             @if let Some(log) = call.node().guide_log().filter(|log| !log.epochs.is_empty()) { (audit_log(&log)) }
         }
     }
@@ -82,9 +97,10 @@ pub(super) fn next_step(step: &str) -> Markup {
     html! { @if step.starts_with("annulus ") { (snippet(step)) } @else { p { (visible(step)) } } }
 }
 
-fn now(epoch: Option<&Epoch>, stage: Stage, is_decided: bool) -> Markup {
+fn now(epoch: Option<&Epoch>, position: Position<'_>) -> Markup {
+    let stage = position.stage;
     html! {
-        @match epoch.filter(|_| is_decided) {
+        @match position.decision {
             None => {
                 @if epoch.is_none() { "No decision has been made yet" } @else { "The last decision no longer applies" }
                 ", so every node follows its runtime file. This node is at " strong { (stage) } ": " (stage.about()) "."
@@ -101,21 +117,36 @@ fn now(epoch: Option<&Epoch>, stage: Stage, is_decided: bool) -> Markup {
                     Step::Commit { next, only: None } => { "All nodes are moving to " strong { (next) } "." },
                     Step::Commit { next, only: Some(only) } => {
                         "Canaries at " strong { (next) } ": " (canaries(only)) ", since " (decided(epoch))
-                        ". The other nodes follow once the canaries have been healthy for "
-                        (exact_millis(epoch.soak_ms)) "."
+                        "."
+                        @if !position.has_lost_leader {
+                            " The other nodes follow once the canaries have been healthy for "
+                            (exact_millis(epoch.soak_ms)) "."
+                        }
                     },
                     Step::Return => {
-                        "A node did not complete the step, so all nodes are returning to " strong { (epoch.stage) } "."
+                        "The step did not complete, so all nodes are returning to " strong { (epoch.stage) } "."
                     },
                 }
-                " " (name(&epoch.issuer)) " leads"
-                @if !epoch.reason.is_empty() { ": " (visible(&epoch.reason)) }
+                " " (name(&epoch.issuer))
+                @if epoch.is_at_goal() || position.has_lost_leader { " led" } @else { " leads" }
+                @if !epoch.reason.is_empty() { ": " (visible(&epoch.reason)) } @else { "." }
             }
         }
     }
 }
 
-fn countdown(left: Countdown) -> Markup {
+/// Renders the leader's timers. Other nodes estimate the soak from the canaries' acknowledgements.
+fn countdown(node: &Node, status: &GuideStatus, position: Position<'_>) -> Markup {
+    let Some(left) = status.countdown else {
+        let soak = position.decision.and_then(|epoch| status.fleet.soak_left(epoch, node.env().now().unix_millis()));
+        return html! {
+            @match soak.filter(|_| !position.has_lost_leader) {
+                None => {},
+                Some(0) => { p role="timer" { "The soak time has ended. The leader is checking the other nodes." } },
+                Some(ms) => { p role="timer" { "The soak time ends in about " (rounded_millis(ms)) "." } },
+            }
+        };
+    };
     html! {
         p role="timer" {
             @if let Some(ms) = left.steady_ms {
@@ -132,9 +163,9 @@ fn countdown(left: Countdown) -> Markup {
 /// Renders the nodes, grouped by stage.
 fn nodes(status: &GuideStatus) -> Markup {
     let fleet = &status.fleet;
-    let mut stages = BTreeMap::<Option<Stage>, Vec<&String>>::new();
+    let mut stages = BTreeMap::<Option<(Stage, StoreName)>, Vec<&String>>::new();
     for (node, ack) in &fleet.nodes {
-        stages.entry(ack.as_ref().map(|ack| ack.stage)).or_default().push(node);
+        stages.entry(ack.as_ref().map(|ack| (ack.stage, ack.primary))).or_default().push(node);
     }
     let no_rollback = fleet.nodes.iter().filter(|(_, ack)| ack.as_ref().is_some_and(|ack| ack.no_way_back));
     let faults = [
@@ -147,11 +178,14 @@ fn nodes(status: &GuideStatus) -> Markup {
             @for (stage, nodes) in &stages {
                 dt {
                     @match stage {
-                        Some(stage) => { (badge(Tone::Neutral, stage.as_str())) },
+                        Some((stage, _)) => { (badge(Tone::Neutral, stage.as_str())) },
                         None => { (badge(Tone::Warn, "no status received")) },
                     }
                 }
-                dd { (count(nodes.len(), "node")) ": " (names(nodes.as_slice(), 0)) }
+                dd {
+                    (count(nodes.len(), "node")) ": " (names(nodes.as_slice(), 0))
+                    @if let Some((_, primary)) = stage { small { "Primary: " (primary) } }
+                }
             }
             @for (fault, nodes, advice) in faults.iter().filter(|(_, nodes, _)| !nodes.is_empty()) {
                 dt { (badge(Tone::Bad, *fault)) }
@@ -169,7 +203,8 @@ fn blockers(node: &Node, status: &GuideStatus, stage: Stage) -> Markup {
         order.map_or((Stage::Clean, BTreeMap::new()), |epoch| (epoch.goal, epoch.overrides.clone()));
     let stores = node.guided_move().map_or(node.config().kv.multi.names().into(), |guided| (guided.from, guided.to));
     let check = StepCheck { fleet: &status.fleet, stores, overrides: &overrides };
-    let verdict = check.preview(status.epoch.as_ref(), &Vec::from_iter([stage].into_iter().chain(stage.toward(goal))));
+    let next = stage.toward(goal);
+    let verdict = check.preview(status.epoch.as_ref(), &Vec::from_iter([stage].into_iter().chain(next)));
     let mut blockers = Blockers::default();
     for one in &verdict.blockers {
         blockers.add(&one.gate, &one.state.to_string(), &one.reason, one.node.as_deref());
@@ -180,7 +215,12 @@ fn blockers(node: &Node, status: &GuideStatus, stage: Stage) -> Markup {
     for wait in status.waits.iter().filter(|_| verdict.is_safe()) {
         blockers.add("", "waiting", wait, None);
     }
-    html! { @if !blockers.is_empty() { h3 { "Blockers of the next stage" } (blockers.list()) } }
+    html! {
+        @if !blockers.is_empty() {
+            h3 { "Blockers" @if let Some(next) = next { " of the step from " (stage) " to " (next) } }
+            (blockers.list())
+        }
+    }
 }
 
 fn canaries(nodes: &BTreeSet<String>) -> String {
@@ -226,46 +266,4 @@ fn audit_log(log: &GuideLog) -> Markup {
             (table("Audit log", &["No.", "Time", "Issuer", "Decision", "Reason"], &rows))
         }
     }
-}
-
-fn stage_form(call: &Call, goal: Stage, about: &str, action: &str) -> Markup {
-    html! {
-        form.order method="post" action="?" {
-            (csrf_field(call))
-            input type="hidden" name="goal" value=(goal);
-            label { (about) ": type " strong { (goal) } " "
-                input name="typed" required pattern=(goal) autocomplete="off" size="8";
-            } " "
-            label { "reason " input name="reason" autocomplete="off" maxlength="200"; } " "
-            @if goal == Stage::Flipped {
-                label { "canaries " input name="canary" autocomplete="off" placeholder="node IDs (optional)"; } " "
-                label { "soak time " input name="soak" autocomplete="off" size="5" placeholder="30s"; } " "
-            }
-            button { (action) }
-        }
-    }
-}
-
-/// Handles the form that moves the fleet to another stage.
-pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
-    let form = call.form()?;
-    let goal = form.field("goal").unwrap_or_default();
-    if form.field("typed").map(str::trim) != Some(goal) {
-        return Err(ApiError::bad_request(format!("nothing was changed: type {goal} to confirm")));
-    }
-    let goal: Stage = goal.parse().map_err(|error| ApiError::bad_request(format!("{error}")))?;
-    let reason = form.field("reason").unwrap_or_default().to_owned();
-    let (stage, _) = current_stage(call.node());
-    let canary = form.field("canary").unwrap_or_default().split([',', ' ']).filter(|id| !id.is_empty());
-    let canary: BTreeSet<String> = canary.map(str::to_owned).collect();
-    let soak = form.field("soak").map(str::trim).filter(|soak| !soak.is_empty()).map(parse_duration).transpose();
-    let soak =
-        soak.map_err(|error| ApiError::bad_request(format!("nothing was changed: invalid soak time: {error}")))?;
-    if soak.is_some() && canary.is_empty() {
-        return Err(ApiError::bad_request("nothing was changed: a soak time needs at least one canary node"));
-    }
-    let soak_ms = soak.map(|soak| soak.as_millis() as u64);
-    let order = GuideOrder { back: goal < stage, reason, canary, soak_ms, ..GuideOrder::to(goal) };
-    migration::guided(call.node(), order).await?;
-    see_other(&format!("?done={}", encode(&format!("The fleet is moving to {goal}."))))
 }

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::fmt::Write as _;
 
+use annulus_core::cold::ColdSort as _;
+use annulus_core::guide::{Epoch, Stage};
 use maud::{Markup, html};
 
 use crate::actors::migration::mirror::history::{MigrationHistory, MirrorSample};
@@ -15,14 +17,13 @@ const SIZE: f64 = 100.0;
 /// Maximum number of steps shown. The API returns the rest.
 const MAX_STEPS: usize = 30;
 
-pub(crate) fn draw(past: &MigrationHistory) -> Markup {
+pub(crate) fn draw(past: &MigrationHistory, decisions: &[Epoch]) -> Markup {
+    let events = events(past, decisions);
     let steps = html! {
-        @if past.steps.is_empty() { p.quiet { "No migration events since this node started." } }
+        @if events.is_empty() { p.quiet { "No migration events since this node started." } }
         @else {
             ol.events {
-                @for step in past.steps.iter().rev().take(MAX_STEPS) {
-                    li { span { (message(&step.what)) } (time(step.at_unix_ms, " UTC")) }
-                }
+                @for (at, event) in events.iter().rev().take(MAX_STEPS) { li { span { (event) } (time(*at, " UTC")) } }
             }
         }
     };
@@ -33,6 +34,41 @@ pub(crate) fn draw(past: &MigrationHistory) -> Markup {
         }
         (card("history", "History", &steps))
     }
+}
+
+/// Returns this node's events and the changes of stage, oldest first, each with its time.
+///
+/// The node reports phases, which lack some stages and add `flipping`. They are replaced by the stages of the stage
+/// bar: the decided ones in a guided migration, and otherwise those that follow from the events.
+fn events(past: &MigrationHistory, decisions: &[Epoch]) -> Vec<(u64, Markup)> {
+    let time_of = |epoch: &Epoch| u64::try_from(epoch.unix_ms).unwrap_or_default();
+    let is_guided = |at| decisions.iter().rfind(|epoch| time_of(epoch) <= at).is_some_and(|one| !one.is_released());
+    let mut events = Vec::new();
+    let mut stage = None;
+    for step in &past.steps {
+        let reached = match (step.step.as_str(), stage) {
+            ("phase", _) => step.what.rsplit(' ').next().and_then(|phase| phase.parse().ok()),
+            ("mirror_disabled", Some(Stage::Flipped)) => Some(Stage::Sealed),
+            ("mirror_enabled", Some(Stage::Sealed)) => Some(Stage::Flipped),
+            _ => None,
+        };
+        if step.step != "phase" {
+            events.push((step.at_unix_ms, message(&step.what)));
+        }
+        if let Some(reached) = reached
+            && stage.replace(reached) != Some(reached)
+            && !is_guided(step.at_unix_ms)
+        {
+            events.push((step.at_unix_ms, html! { "this node reached " strong { (reached) } }));
+        }
+    }
+    for [before, epoch] in decisions.array_windows() {
+        if before.stage != epoch.stage {
+            events.push((time_of(epoch), html! { "the fleet reached " strong { (epoch.stage) } }));
+        }
+    }
+    events.cold_sort_by_key(|(at, _)| *at);
+    events
 }
 
 /// Draws one value over time. The axes are HTML, so that their text keeps its size on every screen.
