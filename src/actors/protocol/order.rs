@@ -36,7 +36,7 @@ pub struct GuideOrder {
     /// If set, the order is rejected unless the fleet is at this stage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_stage: Option<Stage>,
-    /// If set, the order is rejected unless this is the fleet's current goal. A fleet at rest has its stage as its goal.
+    /// If set, the order is rejected unless the fleet has this goal. The goal of a fleet at rest is its stage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_goal: Option<Stage>,
 }

@@ -33,7 +33,8 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         (refusal(&call))
         @for (owner, partition) in &status.owners_of_missing {
             div.alert {
-                "▲ " (name(owner)) " owns partition " (partition) ", which does not exist. " (forget_form(&call, owner, health.get(owner) != Some(&OwnerHealth::Healthy)))
+                "▲ " (name(owner)) " owns partition " (partition) ", which does not exist. "
+                (forget_form(&call, owner, health.get(owner) != Some(&OwnerHealth::Healthy)))
             }
         }
         @if !status.partitions.iter().any(|one| one.state == PartitionState::Active) {

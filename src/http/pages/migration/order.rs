@@ -144,7 +144,8 @@ fn form(call: &Call, position: Position<'_>, choice: Choice, preset: &Preset<'_>
                     value=[kept("typed").filter(|_| is_same)] autofocus[is_refused];
             } " "
             label {
-                "reason " input name="reason" autocomplete="off" maxlength="200" value=[kept("reason").or(preset.reason)];
+                "reason "
+                input name="reason" autocomplete="off" maxlength="200" value=[kept("reason").or(preset.reason)];
             } " "
             @if goal == Stage::Flipped && position.stage < goal {
                 label {
