@@ -50,6 +50,12 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     escape_except(text, None)
 }
 
+/// Quotes a name for a message, as a JSON string. Unlike `{:?}`, this keeps ordinary spelling.
+#[must_use]
+pub fn quoted(name: &str) -> String {
+    format!("\"{}\"", printable(&name.replace('\\', r"\\").replace('"', "\\\"")))
+}
+
 /// Like [`printable`] for serialised JSON, whose meaning does not change. Line feeds are kept, because they occur only
 /// between tokens.
 #[must_use]
@@ -128,6 +134,7 @@ mod tests {
     #[test]
     fn only_hidden_characters_are_escaped() {
         assert_eq!(printable("a\u{1b}[31m\r\n\u{202e}"), r"a\u001b[31m\r\n\u202e");
+        assert_eq!(quoted("a\"\\\n\u{202e}"), r#""a\"\\\n\u202e""#);
         for text in ["bob's \"box\"", r"CORP\web1", "नोड-1", "e\u{301}"] {
             assert_eq!(printable(text), text);
         }
@@ -147,7 +154,7 @@ mod tests {
         ] {
             let json = format!("\"{text}\"");
             assert_eq!((&*printable(text), &*printable_json(&json)), (text, &*json));
-            assert_eq!(shell_word(text), format!("'{text}'"));
+            assert_eq!((&*shell_word(text), quoted(text)), (&*format!("'{text}'"), json));
         }
     }
 

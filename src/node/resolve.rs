@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use annulus_core::escape::quoted;
 use annulus_core::kv::codec::Scope;
 use annulus_core::kv::{StoreError, StoreKind, StoreName, Value};
 use annulus_core::migration::Side;
@@ -173,7 +174,10 @@ async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, mode: &Mode) -> R
         _ => primary,
     };
     if !shared.codecs.is_mirrored(key) {
-        return refuse(format!("this node does not migrate {key:?}; give the key with its prefix and without kv.root"));
+        return refuse(format!(
+            "this node does not migrate {}; give the key with its prefix and without kv.root",
+            quoted(key)
+        ));
     }
     if !shared.is_restored(Keys::Prefix("")) {
         return refuse("a restore is still copying keys; `annulus migrate status` shows its progress".to_owned());
@@ -196,11 +200,12 @@ async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, mode: &Mode) -> R
     let one = one?;
     let other = other?;
     if one.is_none() && other.is_none() {
-        return refuse(format!("neither store has the key {key:?}"));
+        return refuse(format!("neither store has the key {}", quoted(key)));
     }
     if one.iter().chain(&other).any(is_membership) {
         return refuse(format!(
-            "{key:?} is a ring or a shard table; use `annulus migrate restore` or `annulus ring forget`"
+            "{} is a ring or a shard table; use `annulus migrate restore` or `annulus ring forget`",
+            quoted(key)
         ));
     }
     let difference = Difference::between(one.as_ref(), other.as_ref(), shared.env.now());

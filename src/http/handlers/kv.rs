@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::clock::Now;
+use annulus_core::escape::quoted;
 use annulus_core::kv::json::{self as json_text, JsonError};
 use annulus_core::kv::pair::{MAX_VALUE_LEN, check_key};
 use annulus_core::kv::placeholder::without_placeholder;
@@ -124,7 +125,7 @@ pub(crate) async fn read(node: &Node, key: &str) -> Result<StoreEntry, ApiError>
 }
 
 async fn entry(node: &Node, key: &str) -> Result<Entry, ApiError> {
-    node.store().get(key).await?.ok_or_else(|| ApiError::not_found(format!("there is no key {key:?}")))
+    node.store().get(key).await?.ok_or_else(|| ApiError::not_found(format!("there is no key {}", quoted(key))))
 }
 
 fn check_changes(call: &Call) -> Result<(), ApiError> {
@@ -170,7 +171,10 @@ pub(crate) async fn delete(call: Call) -> Result<Response, ApiError> {
     let within = within(&call)?;
     codec(call.node(), key)?;
     if call.flag("application")? && !application::has_key(call.node(), key) {
-        return Err(ApiError::conflict(format!("key {key:?} holds a ring or a record of Annulus, and was kept")));
+        return Err(ApiError::conflict(format!(
+            "key {} holds a ring or a record of Annulus, and was kept",
+            quoted(key)
+        )));
     }
 
     call.node().store().delete(key).await?;
@@ -312,7 +316,7 @@ async fn base(store: &dyn Store, codec: &dyn Codec, key: &str, version: u64) -> 
     let current = store.get(key).await?;
     let found = current.as_ref().map_or(0, |entry| entry.version);
     if found != version {
-        return Err(ApiError::conflict(format!("key {key:?} has version {found}, not {version}")));
+        return Err(ApiError::conflict(format!("key {} has version {found}, not {version}", quoted(key))));
     }
     Ok(current.map(|entry| codec.encode(&entry.value)).transpose()?)
 }
@@ -340,7 +344,7 @@ impl Edit {
             return Self::parse(codec, key, &body);
         }
         if !holds_json_map(codec) {
-            let message = format!("key {key:?} cannot hold a raw value; use a key under {JSON_PREFIX}");
+            let message = format!("key {} cannot hold a raw value; use a key under {JSON_PREFIX}", quoted(key));
             return Err(ApiError::unprocessable(message));
         }
         Ok(Self::Raw(call.body.clone()))
@@ -355,7 +359,8 @@ impl Edit {
         // Reject values that peers could not decode because they are too large or too deeply nested.
         let bytes = codec.encode(&value)?;
         if bytes.len() > MAX_VALUE_LEN {
-            let message = format!("the value of key {key:?} has {} bytes; the limit is {MAX_VALUE_LEN}", bytes.len());
+            let message =
+                format!("the value of key {} has {} bytes; the limit is {MAX_VALUE_LEN}", quoted(key), bytes.len());
             return Err(ApiError::too_large(message));
         }
         codec.decode(&bytes)?;

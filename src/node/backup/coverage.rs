@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use annulus_core::escape::quoted;
 use annulus_core::kv::Codec as _;
 use annulus_core::kv::beacons::BEACONS_KEY;
 use annulus_core::kv::codec::Scope;
@@ -145,8 +146,9 @@ impl Stores {
 
 fn uncovered(holder: &str, key: &str) -> BackupFailure {
     BackupFailure::Refused(format!(
-        "{holder} has the key {key:?}, whose type this node has not registered. Export from a node that has the type, \
-         give a longer prefix, or pass --partial to leave such keys out"
+        "{holder} has the key {}, whose type this node has not registered. Export from a node that has the type, \
+         give a longer prefix, or pass --partial to leave such keys out",
+        quoted(key)
     ))
 }
 

@@ -14,6 +14,7 @@ mod read_ahead;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use annulus_core::escape::quoted;
 use annulus_core::kv::backup::Record;
 use annulus_core::kv::codec::Scope;
 use annulus_core::kv::raw::RawValue;
@@ -282,7 +283,10 @@ impl Import {
         };
         timeout(OUTBOX_TIMEOUT, delivered).await.map_err(|_| {
             let key = &self.key;
-            BackupFailure::Unavailable(format!("a change of {key:?} is not mirrored yet; see `annulus migrate status`"))
+            BackupFailure::Unavailable(format!(
+                "a change of {} is not mirrored yet; see `annulus migrate status`",
+                quoted(key)
+            ))
         })
     }
 

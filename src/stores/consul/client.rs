@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use annulus_core::escape::quoted;
 use annulus_core::kv::{StoreError, StoreKind, StoreName};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -355,7 +356,7 @@ impl Client {
             return Err(StoreError::Refused { store: StoreName::CONSUL, operation, key: key.to_owned(), reason });
         }
         // Name the key, because a server or proxy may fail for this key alone.
-        Err(unavailable(format!("{reason} ({operation} of {key:?})")))
+        Err(unavailable(format!("{reason} ({operation} of {})", quoted(key))))
     }
 
     async fn parse_bool(&self, response: HttpResponse) -> Result<bool, StoreError> {

@@ -1,6 +1,7 @@
 //! The JSON of `consul kv export` and `consul kv import`.
 
 use annulus::internal::{VALUE_LIMIT, consul_key_refusal};
+use annulus_core::escape::quoted;
 use annulus_core::kv::backup::Record;
 use annulus_core::kv::raw::RawValue;
 use annulus_core::kv::{Codec as _, LwwMap};
@@ -47,9 +48,13 @@ impl TryFrom<Entry> for Converted {
 
     fn try_from(Entry { key, flags, value, namespace, partition }: Entry) -> Result<Self> {
         // A misspelt field must not be read as an empty value.
-        ensure!(value.is_some() || key.ends_with('/'), "missing field `value` of {key:?}, which is not a folder");
+        ensure!(
+            value.is_some() || key.ends_with('/'),
+            "missing field `value` of {}, which is not a folder",
+            quoted(&key)
+        );
         let bytes = decode_base64(&value.unwrap_or_default());
-        let bytes = bytes.with_context(|| format!("the value of {key:?} is not Base64"))?;
+        let bytes = bytes.with_context(|| format!("the value of {} is not Base64", quoted(&key)))?;
 
         let is_named = |name: &String| !name.is_empty() && name != "default";
         let namespace = match (namespace.filter(is_named), partition.filter(is_named)) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus::JSON_PREFIX;
 use annulus::http::types::{Deleted, StoreKeys};
+use annulus_core::escape::quoted;
 use annulus_core::kv::pair::check_key;
 use annulus_core::plural::count;
 use anyhow::{Result, ensure};
@@ -105,7 +106,8 @@ impl DeleteArgs {
                         let done = progress.done() - failed.len();
                         let total = count(keys.len(), "key");
                         return Err(error.context(format!(
-                            "the delete stopped at {key:?}, with {done} of {total} complete, and can be repeated"
+                            "the delete stopped at {}, with {done} of {total} complete, and can be repeated",
+                            quoted(key)
                         )));
                     }
                 }

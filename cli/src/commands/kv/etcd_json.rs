@@ -1,5 +1,6 @@
 //! The JSON of `etcdctl get -w json` and of etcd's HTTP gateway. Both omit every field that is empty or zero.
 
+use annulus_core::escape::quoted;
 use annulus_core::kv::raw::RawValue;
 use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
@@ -56,7 +57,7 @@ impl TryFrom<Entry> for Converted {
     type Error = anyhow::Error;
 
     fn try_from(Entry { key, value, lease }: Entry) -> Result<Self> {
-        let name = decode_base64(&key).with_context(|| format!("the key {key:?} is not Base64"))?;
+        let name = decode_base64(&key).with_context(|| format!("the key {} is not Base64", quoted(&key)))?;
         // An invalid name is refused later, and only if it is selected.
         let name = String::from_utf8_lossy(&name).into_owned();
         let bytes = decode_base64(value.as_deref().unwrap_or_default());

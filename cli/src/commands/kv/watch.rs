@@ -1,6 +1,7 @@
 //! `annulus kv watch`: prints the changes of one key, or of the keys under a prefix.
 
 use annulus::http::types::StoreChange;
+use annulus_core::escape::quoted;
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -57,12 +58,12 @@ impl WatchArgs {
 
     fn print_raw(&self, StoreChange { key, version, value, .. }: &StoreChange) -> Result<()> {
         if version.is_none() {
-            print_stderr(&format!("there is no key {key:?}"));
+            print_stderr(&format!("there is no key {}", quoted(key)));
             return Ok(());
         }
         let Some(encoded) = value.as_str() else {
             ensure!(self.recurse, "the key's value is not raw; repeat this without --raw");
-            print_stderr(&format!("the value of {key:?} is not raw, and was left out"));
+            print_stderr(&format!("the value of {} is not raw, and was left out", quoted(key)));
             return Ok(());
         };
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::name::StoreName;
+use crate::escape::quoted;
 use crate::kv::codec::CodecError;
 use crate::kv::panic_guard::Panicked;
 use crate::kv::value::{TypeMismatch, ValueError};
@@ -21,7 +22,7 @@ pub enum StoreError {
     },
     /// The store refused the operation, for example because of an ACL or a limit. For a permission error, check the
     /// token or account.
-    #[error("{store} refused {operation} of key {key:?}: {reason}")]
+    #[error("{store} refused {operation} of key {}: {reason}", quoted(.key))]
     Refused {
         /// The store.
         store: StoreName,
@@ -33,7 +34,7 @@ pub enum StoreError {
         reason: String,
     },
     /// The value exceeds the store's size limit.
-    #[error("the value of key {key:?} has {size} bytes, but {store} accepts at most {limit}")]
+    #[error("the value of key {} has {size} bytes, but {store} accepts at most {limit}", quoted(.key))]
     TooLarge {
         /// The store.
         store: StoreName,
@@ -46,13 +47,13 @@ pub enum StoreError {
     },
     /// The key was deleted from both stores, so a queued write does not recreate it. Only writes that mirror another
     /// store fail with this error.
-    #[error("key {key:?} was deleted")]
+    #[error("key {} was deleted", quoted(.key))]
     Absent {
         /// The key.
         key: String,
     },
     /// Every attempt conflicted with another writer. Retry the operation.
-    #[error("compare-and-swap of key {key:?} conflicted with other writers {attempts} times; try again")]
+    #[error("compare-and-swap of key {} conflicted with other writers {attempts} times; try again", quoted(.key))]
     Conflict {
         /// The key.
         key: String,
@@ -60,7 +61,7 @@ pub enum StoreError {
         attempts: u32,
     },
     /// The stored value cannot be decoded and was left unchanged. Repair or delete the key.
-    #[error("the stored value of key {key:?} does not decode: {reason}")]
+    #[error("the stored value of key {} does not decode: {reason}", quoted(.key))]
     Decode {
         /// The key.
         key: String,
@@ -68,13 +69,13 @@ pub enum StoreError {
         reason: String,
     },
     /// No codec is registered for this key. Register one before using the key.
-    #[error("no codec is registered for key {key:?}")]
+    #[error("no codec is registered for key {}", quoted(.key))]
     NoCodec {
         /// The key.
         key: String,
     },
     /// The value's type differs from the stored type.
-    #[error("key {key:?}: {source}")]
+    #[error("key {}: {source}", quoted(.key))]
     Type {
         /// The key.
         key: String,
@@ -82,7 +83,7 @@ pub enum StoreError {
         source: TypeMismatch,
     },
     /// The application's codec or value type panicked. The node keeps running. Fix the code that panicked.
-    #[error("key {key:?}: {source}")]
+    #[error("key {}: {source}", quoted(.key))]
     Panicked {
         /// The key.
         key: String,
@@ -90,7 +91,7 @@ pub enum StoreError {
         source: Panicked,
     },
     /// The node is an observer (`node.observer`), which writes to no store. Write through another node.
-    #[error("cannot change key {key:?}: this node is an observer (node.observer) and writes to no store")]
+    #[error("cannot change key {}: this node is an observer (node.observer) and writes to no store", quoted(.key))]
     #[non_exhaustive]
     ReadOnly {
         /// The key.
@@ -112,9 +113,10 @@ pub enum StoreError {
     Closed(StoreName),
     /// The write was refused, because its value encodes to bytes that do not decode. Change the value or its type.
     #[error(
-        "cannot write key {key:?}, because the value would not decode again: {reason}. Check that the type can read \
+        "cannot write key {}, because the value would not decode again: {reason}. Check that the type can read \
          its own encoding; common causes are an IP address or UUID inside a tagged enum or a flattened struct, a \
-         skipped field without a default, and more than 127 levels of nesting"
+         skipped field without a default, and more than 127 levels of nesting",
+        quoted(.key)
     )]
     #[non_exhaustive]
     Unreadable {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::PARITY;
 use crate::clock::Now;
+use crate::escape::quoted;
 use crate::migration::machines::parity::Parity;
 use crate::migration::machines::sweep::Sweep;
 use crate::migration::machines::sweep::findings::{Finding, Findings};
@@ -76,7 +77,7 @@ impl Parity {
         // If other application values differ too, their objection names all of these keys.
         let are_all_extra = findings.select(|one| !one.is_membership && !one.is_extra_key()).next().is_none();
         if !keys.is_empty() && are_all_extra {
-            let such_as = list(keys.iter().map(|key| format!("{key:?}")), MAX_LISTED_KEYS);
+            let such_as = list(keys.iter().map(|key| quoted(key)), MAX_LISTED_KEYS);
             return Err(Objection::ExtraKeys { store, primary, keys: keys.len(), such_as, moved_ppm });
         }
         let instances = || report.rings.values().flat_map(|ring| &ring.only_secondary.ids);

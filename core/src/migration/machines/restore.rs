@@ -33,6 +33,7 @@ use std::time::{Duration, Instant};
 
 use crate::clock::Now;
 use crate::cold::CollectMap as _;
+use crate::escape::quoted;
 use crate::kv::StoreName;
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::migration::model::coverage::Coverage;
@@ -482,7 +483,8 @@ impl Restore {
             Arc::make_mut(prefixes).extend(run.prefixes);
         }
 
-        let left_out = wording::list(run.left_out.iter().map(|(key, why)| format!("{key:?} ({why})")), MAX_LISTED_KEYS);
+        let left_out =
+            wording::list(run.left_out.iter().map(|(key, why)| format!("{} ({why})", quoted(key))), MAX_LISTED_KEYS);
         shared.event(MigrationEvent::Restored { from: shared.other_name(), keys: run.joined, left_out });
         release(shared);
         shared.signal(Signal::CompareNow);

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::view::Phase;
+use crate::escape::quoted;
 use crate::kv::StoreName;
 use crate::plural::{count, counted};
 use crate::wording::percent;
@@ -276,22 +277,25 @@ impl fmt::Display for MigrationEvent {
                 )
             }
             Self::KeyNotCopied { key, reason } => {
-                write!(f, "{key:?} cannot be copied, which blocks the backfill: {reason}")
+                write!(f, "{} cannot be copied, which blocks the backfill: {reason}", quoted(key))
             }
             Self::ValueLarge { store, key, size, limit } => {
-                write!(f, "the value of {key:?} is near the limit of {store}: {size} bytes (limit {limit})")
+                write!(f, "the value of {} is near the limit of {store}: {size} bytes (limit {limit})", quoted(key))
             }
             Self::ValueTooLarge { store, key, size, limit } => {
-                write!(f, "the value of {key:?} is too large for {store}: {size} bytes (limit {limit})")
+                write!(f, "the value of {} is too large for {store}: {size} bytes (limit {limit})", quoted(key))
             }
-            Self::ValueFits { store, key } => write!(f, "the value of {key:?} fits {store} now"),
+            Self::ValueFits { store, key } => write!(f, "the value of {} fits {store} now", quoted(key)),
             Self::DeletedKeyLeft { store, key } => {
-                write!(f, "dropped a queued write of {key:?} to {store} because the key was deleted")
+                write!(f, "dropped a queued write of {} to {store} because the key was deleted", quoted(key))
             }
-            Self::KeyRepaired { store, key } => write!(f, "made {key:?} in {store} equal to the primary's value"),
+            Self::KeyRepaired { store, key } => {
+                write!(f, "made {} in {store} equal to the primary's value", quoted(key))
+            }
             Self::OldWriteSent { store, key } => write!(
                 f,
-                "sending an old write of {key:?} to {store}; if the other store is down, it may undo a removal"
+                "sending an old write of {} to {store}; if the other store is down, it may undo a removal",
+                quoted(key)
             ),
             Self::StoreWentBack { store } => write!(f, "{store} was restored or wiped; comparing the stores"),
             Self::Phase { from, to } => write!(f, "from stage {} to {}", from.as_str(), to.as_str()),

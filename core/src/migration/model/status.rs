@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::objection::Objection;
 use super::view::Phase;
+use crate::escape::quoted;
 use crate::kv::StoreName;
 use crate::wording::list;
 
@@ -261,7 +262,8 @@ pub(crate) const MAX_LISTED_KEYS: usize = 3;
 
 /// Formats the first few values with their sizes.
 pub(crate) fn format_large_values(values: &[LargeValue]) -> String {
-    let describe = |LargeValue { key, size, limit }: &LargeValue| format!("{key:?} has {size} bytes (limit {limit})");
+    let describe =
+        |LargeValue { key, size, limit }: &LargeValue| format!("{} has {size} bytes (limit {limit})", quoted(key));
     list(values.iter().map(describe), MAX_LISTED_KEYS)
 }
 

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::host::Host;
 use super::overwrite;
 use super::requests::{check_caught_up, orders_mirrored, peek, read_many, within_timeout};
+use crate::escape::quoted;
 use crate::kv::{CasAction, StoreError, Value};
 use crate::migration::model::config::side::Side;
 use crate::migration::model::message::{KeyCopy, TaskResult};
@@ -60,7 +61,7 @@ pub(super) async fn resend(
     match peek(host, side.other(), key).await {
         // This is no outage of the target, which would pause the other keys too.
         Err(error) if must_check => {
-            Err(StoreError::Aborted(format!("an old write of {key:?} cannot be confirmed: {error}")))
+            Err(StoreError::Aborted(format!("an old write of {} cannot be confirmed: {error}", quoted(key))))
         }
         source => Write { host, side, key, delta: &delta, written_at, is_recent: !is_old }.run(&source).await,
     }

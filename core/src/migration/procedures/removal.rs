@@ -5,6 +5,7 @@
 use super::host::Host;
 use super::overwrite;
 use super::requests::{orders_mirrored, peek};
+use crate::escape::quoted;
 use crate::kv::{CasAction, CasOutcome, StoreError, Value};
 use crate::migration::model::config::side::Side;
 use crate::migration::model::message::TaskResult;
@@ -66,7 +67,8 @@ pub(super) async fn retract(
 ) -> Result<TaskResult, StoreError> {
     let store = host.store(side);
     let read_original = async || {
-        let unchecked = |error| StoreError::Aborted(format!("a retraction of {key:?} cannot be confirmed: {error}"));
+        let unchecked =
+            |error| StoreError::Aborted(format!("a retraction of {} cannot be confirmed: {error}", quoted(key)));
         peek(host, side.other(), key).await.map_err(unchecked)
     };
     // The usual case needs no request to this store.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::host::Host;
+use crate::escape::quoted;
 use crate::kv::{Store, StoreError, StoreKind, Value};
 use crate::migration::model::config::side::Side;
 
@@ -64,7 +65,7 @@ pub(super) async fn within_timeout<T>(
 /// the whole store, and hold back the mirrored heartbeats.
 pub(super) fn check_caught_up(host: &impl Host, side: Side, key: &str) -> Result<(), StoreError> {
     if host.config().is_gossip(side) && host.gossip_is_far_behind(key) {
-        return Err(StoreError::Aborted(format!("gossip is still catching up on {key:?}")));
+        return Err(StoreError::Aborted(format!("gossip is still catching up on {}", quoted(key))));
     }
     Ok(())
 }

@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 use self::retractions::Retractions;
 use super::requests::backoff::RetryDelays;
 use crate::clock::Now;
+use crate::escape::quoted;
 use crate::kv::{StoreError, Value};
 use crate::migration::model::merge::merged;
 use crate::migration::model::message::TaskId;
@@ -413,7 +414,7 @@ impl Outbox {
             }
             entry.aborted = matches!(error, Some(StoreError::Aborted(_)));
             entry.refusal = error.filter(|_| !outage).map(|error| match alone {
-                true => format!("writes of {key:?} fail while other keys succeed: {error}").into(),
+                true => format!("writes of {} fail while other keys succeed: {error}", quoted(key)).into(),
                 false => error.to_string().into(),
             });
             match error {

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use super::Shared;
+use crate::escape::quoted;
 use crate::kv::StoreError;
 use crate::migration::model::config::side::Side;
 use crate::migration::model::event::MigrationEvent;
@@ -92,7 +93,7 @@ impl Shared {
         if found.is_empty() {
             return None;
         }
-        let such_as = list(found.iter().map(|(key, reason)| format!("{key:?} ({reason})")), MAX_LISTED_KEYS);
+        let such_as = list(found.iter().map(|(key, reason)| format!("{} ({reason})", quoted(key))), MAX_LISTED_KEYS);
         let store = self.config.name(side);
         Some(Objection::UnfitKeys { store, keys: found.len(), such_as })
     }

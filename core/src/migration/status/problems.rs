@@ -1,6 +1,7 @@
 //! Migration problems for the node's problem list.
 
 use crate::clock::Now;
+use crate::escape::quoted;
 use crate::migration::gates::facts::Facts;
 use crate::migration::machines::sweep::findings::Finding;
 use crate::migration::model::config::side::Side;
@@ -102,7 +103,7 @@ impl Facts<'_> {
         if keys.is_empty() || self.restore.is_running() {
             return None;
         }
-        let named = list(keys.iter().map(|key| format!("{key:?}")), MAX_LISTED_KEYS);
+        let named = list(keys.iter().map(|key| quoted(key)), MAX_LISTED_KEYS);
         let primary = shared.primary_name();
         let other = shared.other_name();
         let text = format!(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::intake::Intake;
+use crate::escape::quoted;
 use crate::kv::Value;
 use crate::migration::model::config::side::Side;
 use crate::migration::model::message::Task;
@@ -241,9 +242,11 @@ impl Run {
 
     /// Describes the listings and keys that block the run.
     pub(super) fn describe_errors(&self) -> Option<String> {
-        let errors =
-            self.keys.iter().filter_map(|(key, progress)| Some(format!("{key:?} ({})", progress.error.as_ref()?)));
-        let listings = self.refused_listings.iter().map(|(prefix, error)| format!("{prefix:?} ({error})"));
+        let errors = self
+            .keys
+            .iter()
+            .filter_map(|(key, progress)| Some(format!("{} ({})", quoted(key), progress.error.as_ref()?)));
+        let listings = self.refused_listings.iter().map(|(prefix, error)| format!("{} ({error})", quoted(prefix)));
         Some(list(listings.chain(errors), MAX_LISTED_KEYS)).filter(|listed| !listed.is_empty())
     }
 }
