@@ -4,13 +4,69 @@
 //                   "ring": "ingester", "dead": "node-5", "key": "annulus/kv/flags", "pictures": "docs/pages"}'
 //
 // With `"incident": true` and three nodes, it watches the pages while the third node dies. It then prints "kill".
+// With `"drive": {…}`, the options of a browser context, it runs the calls that tests/http/browser/driver.rs sends.
 //
 // Says on standard output what it wants done ("flip"), and what is wrong, a line each. Exits 1 when something is.
 "use strict";
-const { DESKTOP, accessible, complain, fitsPhone, open, run, see } = require("./checks.cjs");
+const { readFileSync } = require("node:fs");
+const { createInterface } = require("node:readline");
 const launch = require("./launch.cjs");
+const axe = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
 
 const given = JSON.parse(process.argv[2]);
+let wrong = 0;
+const complain = (text) => { wrong += 1; console.log(`wrong: ${text}`); };
+
+const DESKTOP = { width: 1280, height: 900 };
+const PHONE = { width: 360, height: 740 };
+
+async function open(context, url, { losesNode = false } = {}) {
+  const page = await context.newPage();
+  page.on("console", (message) => {
+    const expected = message.type() === "log" || (losesNode && message.text().startsWith("Failed to load resource"));
+    if (!expected) complain(`${url}: console: ${message.text()}`);
+  });
+  page.on("pageerror", (error) => complain(`${url}: ${error.message}`));
+  await page.goto(url, { waitUntil: "domcontentloaded" });
+  return page;
+}
+
+// Whoever cannot see the page, or uses no mouse, must get along as well.
+async function accessible(page, url) {
+  await page.evaluate(axe);
+  const { violations } = await page.evaluate(() => axe.run(document));
+  for (const { impact, id, nodes } of violations) {
+    if (impact === "serious" || impact === "critical") complain(`${url}: ${id}: ${nodes[0].html.slice(0, 200)}`);
+  }
+}
+
+// Checks at phone width, with every section unfolded, that the page does not scroll sideways and breaks no word.
+async function fitsPhone(page, url) {
+  await page.setViewportSize(PHONE);
+  const faults = await page.evaluate(() => {
+    const folded = [...document.querySelectorAll("details:not([open])")];
+    for (const details of folded) details.open = true;
+    const { scrollWidth, clientWidth } = document.documentElement;
+    const faults = scrollWidth > clientWidth ? [`the page is ${scrollWidth} px wide`] : [];
+    const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
+    const range = document.createRange();
+    while (texts.nextNode()) {
+      for (const { 0: word, index } of texts.currentNode.data.matchAll(/[\p{L}\p{N}]+/gu)) {
+        range.setStart(texts.currentNode, index);
+        range.setEnd(texts.currentNode, index + word.length);
+        const lines = new Set([...range.getClientRects()].map((box) => Math.round(box.top)));
+        // A hash can be longer than a line.
+        if (lines.size > 1 && word.length < 30) faults.push(`"${word}" is broken`);
+      }
+    }
+    for (const details of folded) details.open = false;
+    return faults;
+  });
+  for (const fault of faults.slice(0, 5)) complain(`${url}: on a phone, ${fault}`);
+  await page.setViewportSize(DESKTOP);
+}
+
+const see = (page, selector, hasText) => page.locator(selector, { hasText }).first().waitFor({ timeout: 60_000 });
 
 // No page is reloaded here: each must notice the change by itself.
 async function incident(browser) {
@@ -18,7 +74,7 @@ async function incident(browser) {
   const views = [];
   for (const colorScheme of ["light", "dark"]) {
     const context = await browser.newContext({ colorScheme, bypassCSP: true, viewport: DESKTOP });
-    const [overview, lost] = [await open(context, `${survivor}/`), await open(context, `${victim}/`, { failsToLoad: true })];
+    const [overview, lost] = [await open(context, `${survivor}/`), await open(context, `${victim}/`, { losesNode: true })];
     for (const page of [overview, lost]) await see(page, "#verdict h2", "Healthy");
     if (await lost.locator("#stale").isVisible()) complain("a live page shows the banner");
     views.push({ colorScheme, overview, lost });
@@ -44,7 +100,7 @@ async function incident(browser) {
 
   const context = await browser.newContext({ viewport: DESKTOP });
   await context.clock.install();
-  const ring = await open(context, `${survivor}/ring/${given.ring}`, { failsToLoad: true });
+  const ring = await open(context, `${survivor}/ring/${given.ring}`, { losesNode: true });
   await ring.locator(".dial").focus();
   await ring.keyboard.press("End");
   await see(ring, ".readout", /node-3 owns about \d\d(\.\d)? % of the keys and is unhealthy/);
@@ -79,9 +135,32 @@ async function incident(browser) {
   await ring.locator("#stale").waitFor({ state: "hidden" });
 }
 
+// Reads one call of a page's or an element's method from each line of input, and prints its result as JSON.
+async function drive(browser) {
+  const context = await browser.newContext({ viewport: DESKTOP, ...given.drive });
+  const pages = [];
+  const own = {
+    open: async (url, losesNode) => pages.push(await open(context, url, { losesNode })) - 1,
+    cookies: () => context.cookies(),
+    inspect: (tab) => accessible(pages[tab], pages[tab].url()).then(() => fitsPhone(pages[tab], pages[tab].url())),
+  };
+  for await (const line of createInterface({ input: process.stdin })) {
+    const { tab, selector, method, args } = JSON.parse(line);
+    const path = method.split(".");
+    const name = path.pop();
+    const subject = selector ? pages[tab].locator(selector).first() : pages[tab] ?? own;
+    try {
+      console.log(JSON.stringify(await path.reduce((part, key) => part[key], subject)[name](...args) ?? null));
+    } catch (error) {
+      complain(JSON.stringify([error.message, await pages[tab]?.locator("body").innerText()]));
+    }
+  }
+}
+
 async function main() {
   const browser = await launch(given.browser);
   if (given.incident) return incident(browser).finally(() => browser.close());
+  if (given.drive) return drive(browser).finally(() => browser.close());
   const [first] = given.nodes;
   const pages = ["/", "/ring", `/ring/${given.ring}`, `/ring/${given.ring}?key=tenant-7`, `/ring/${given.ring}?forget=${given.dead}`, "/memberlist", "/store",
     `/store/${given.key}`, "/migration", "/actors", "/config", "/runtime_config", "/explain/ring_degraded", "/login"];
@@ -153,4 +232,4 @@ async function main() {
   await browser.close();
 }
 
-run(main);
+main().catch((error) => complain(error.stack)).finally(() => process.exit(wrong ? 1 : 0));

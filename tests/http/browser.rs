@@ -5,7 +5,11 @@
 //!
 //! `ANNULUS_WRITE_DOCS=1 cargo test --test library browser::` regenerates the screenshots in `docs/pages`.
 
-mod visits;
+pub(super) mod driver;
+mod live_updates;
+mod names;
+mod sessions;
+mod views;
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -40,13 +44,13 @@ async fn join(node: &Node, ring: Desc) {
     node.store().cas(RING_KEY, Box::new(join)).await.unwrap();
 }
 
-/// Runs a script in `interop/browser`, and calls `act` when it prints `request`. Any other output fails the test.
-async fn run_script(browser: &Browser, name: &str, mut given: serde_json::Value, request: &str, act: impl AsyncFn()) {
+/// Runs the browser script, and calls `act` when the script prints `request`. Any other output fails the test.
+async fn run_script(browser: &Browser, mut given: serde_json::Value, request: &str, act: impl AsyncFn()) {
     let pictures = std::env::var_os("ANNULUS_WRITE_DOCS").map(|_| annulus_testkit::root().join("docs/pages"));
     given["ring"] = json!(RING);
     given["pictures"] = json!(pictures);
     let mut script =
-        Command::from(browser.script(name, given)).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        Command::from(browser.script("look.cjs", given)).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     let mut lines = BufReader::new(script.stdout.take().unwrap()).lines();
     let mut faults = Vec::new();
     let exit = tokio::time::timeout(Duration::from_secs(180), async {
@@ -102,7 +106,7 @@ async fn web_ui_views_and_admin_actions_work_in_a_real_browser() {
         "dead": "node-6",
         "key": format!("{JSON_PREFIX}flags"),
     });
-    run_script(&browser, "look.cjs", given, "flip", async || runtime.write(FLIPPED)).await;
+    run_script(&browser, given, "flip", async || runtime.write(FLIPPED)).await;
     guided.stop().await;
     large.stop().await;
     fleet.stop().await;
@@ -117,6 +121,6 @@ async fn open_pages_report_a_dead_instance_a_lost_node_and_stale_content() {
         nodes.push(serve(node).await);
     }
     let kill = async || fleet.nodes[2].stop().await;
-    run_script(&browser, "look.cjs", json!({ "incident": true, "nodes": nodes }), "kill", kill).await;
+    run_script(&browser, json!({ "incident": true, "nodes": nodes }), "kill", kill).await;
     fleet.stop().await;
 }

@@ -333,7 +333,8 @@ fn a_logout_ends_the_session_and_its_streams_in_every_server_of_the_node() {
         let cookie = ("cookie", login.headers()["set-cookie"].to_str().unwrap().split(';').next().unwrap());
         let value = format!("/api/v1/kv/{KEY}");
         // actix-web creates one API for each worker.
-        let [worker, other_node] = [0, 1].map(|number| Api::new(scene.cluster.node(number).clone()));
+        let worker = Api::new(scene.cluster.node(0).clone());
+        let other_node = Api::new(scene.cluster.node(1).clone());
         assert_eq!(get(&worker, &value, &[cookie]).await.status(), 200);
         assert_eq!(get(&other_node, &value, &[cookie]).await.status(), 401);
         let watch = get(&worker, &format!("{value}?watch=true"), &[cookie]).await;

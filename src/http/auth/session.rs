@@ -125,7 +125,9 @@ mod tests {
 
     #[test]
     fn a_session_holds_for_its_node_token_and_time() {
-        let (sessions, token, now) = (Sessions::default(), digest("s3cret"), Now::read());
+        let sessions = Sessions::default();
+        let token = digest("s3cret");
+        let now = Now::read();
         let value = begin(&sessions, &token, [1; 32], now);
         let seen = cookies(&value);
         let mark_after = |by| find(&sessions, &token, &seen, Now { unix: now.unix + by, ..now }).map(|one| one.mark);
@@ -142,8 +144,11 @@ mod tests {
 
     #[test]
     fn a_logout_ends_only_its_own_session() {
-        let (sessions, token, now) = (Sessions::default(), digest("s3cret"), Now::read());
-        let [first, second] = [1, 2].map(|byte| cookies(&begin(&sessions, &token, [byte; 32], now)));
+        let sessions = Sessions::default();
+        let token = digest("s3cret");
+        let now = Now::read();
+        let first = cookies(&begin(&sessions, &token, [1; 32], now));
+        let second = cookies(&begin(&sessions, &token, [2; 32], now));
         let ended = find(&sessions, &token, &first, now).unwrap().ended;
         end(&sessions, &token, &first);
         assert!(ended.is_cancelled() && find(&sessions, &token, &first, now).is_none());
