@@ -14,7 +14,7 @@ use crate::output::escape;
 /// Maximum number of members that are contacted at once.
 const MAX_CONCURRENT: usize = 16;
 
-const NO_API: &str = "it announces no API; name it with --node, or set its http.listen or http.advertise";
+const NO_API: &str = "it announces no API; set its http.listen or http.advertise, or use --node instead of --all";
 
 /// The nodes that a command selects.
 pub(crate) struct Selection {
