@@ -248,7 +248,7 @@ fn forgetting_is_refused_if_other_instances_are_unhealthy_than_the_page_showed()
 fn with_partitions(nodes: usize, wait: Duration) -> Cluster {
     let builder = Cluster::builder(nodes).configure(move |number, config| {
         config.partition_rings = vec![PartitionRingConfig::named("ingest").with(|ring| {
-            ring.partitions = vec![number as i32];
+            ring.partitions = vec![number as u32];
             ring.min_partition_owners_duration = wait;
         })];
     });

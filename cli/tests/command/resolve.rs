@@ -192,6 +192,16 @@ async fn invalid_and_unauthorised_requests_change_nothing() {
     stores.node.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_observer_lists_keys_but_does_not_resolve_them() {
+    let stores = Stores::start(|config| config.node.observer = true).await;
+    stores.put(NEW, "map/a", "x").await;
+    stores.resolve("--all", 1, &["map/a: only in new"]);
+    stores.resolve("--all --discard", 1, &["observer"]);
+    assert_eq!(stores.entries("map/a").await, ["", "x"]);
+    stores.node.stop().await;
+}
+
 mod slow {
     use std::io::{BufRead as _, BufReader, Read as _, Write as _};
     use std::process::Stdio;
@@ -229,20 +239,6 @@ mod slow {
         assert_eq!([stores.entries("map/a").await, stores.entries("map/b").await], [["x", "y"], ["", ""]]);
         stores.node.stop().await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_observer_lists_keys_but_does_not_resolve_them() {
-    let stores = Stores::start(|config| config.node.observer = true).await;
-    stores.put(NEW, "map/a", "x").await;
-    stores.resolve("--all", 1, &["map/a: only in new"]);
-    stores.resolve("--all --discard", 1, &["observer"]);
-    assert_eq!(stores.entries("map/a").await, ["", "x"]);
-    stores.node.stop().await;
-}
-
-mod slow {
-    use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn preflight_and_dry_runs_compare_the_stores_like_the_step() {

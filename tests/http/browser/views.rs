@@ -49,7 +49,7 @@ async fn the_shards_page_follows_a_drain_of_real_tables() {
     let mut tables = Vec::new();
     for (name, shards) in [("jobs", 12), ("mail", 600)] {
         for node in &fleet.nodes {
-            let run = |shard: OwnedShard| async move { shard.stopping().await };
+            let run = |shard: OwnedShard| async move { _ = shard.stopping().await };
             tables.push(Sharding::builder(&node.ring(RING).unwrap(), name, shards).start(run).await.unwrap());
         }
     }
