@@ -9,7 +9,7 @@ use super::driver::{Window, serve_all};
 
 /// Starts a node with the key `flags`. Returns it with the URL of the key's page.
 async fn with_a_key() -> (Fleet, String) {
-    let fleet = Fleet::start(1, |_, _| {}).await;
+    let fleet = Fleet::start(1, |_, config| config.rings[0].replication_factor = 1).await;
     set_entry(&fleet.nodes[0], "flags", "colour", "zebra").await;
     let url = format!("{}/store/{JSON_PREFIX}flags", serve_all(&fleet).await[0]);
     (fleet, url)

@@ -108,7 +108,7 @@ async fn use_the_pages(window: &Window, fleet: &Fleet, urls: &[String]) -> serde
 
     // This tab accepts no failed request, so it also checks the assets and the stream of events.
     let tour = window.open(&urls[0]);
-    tour.see("#verdict h2", "Healthy");
+    tour.see("#verdict", "only 2 instances");
     for name in tour.evaluate("[...document.querySelectorAll('nav a')].map((a) => a.textContent)").as_array().unwrap() {
         tour.click(&format!("nav a:text-is({name})"));
         tour.see("nav [aria-current]", name.as_str().unwrap());
