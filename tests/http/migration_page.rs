@@ -37,17 +37,6 @@ fn decisions(cluster: &Cluster) -> usize {
     cluster.node(1).guide_log().unwrap().epochs.len()
 }
 
-/// Returns a fleet in which node 0 leads a flip, and the canary node 2 soaks for five minutes.
-fn soaking() -> Cluster {
-    let cluster = guided::fleet(4, 1);
-    reach(&cluster, Stage::Shadow);
-    let form = confirmed(&page(&cluster, 0), "Flip").with("canary", "node-2").with("soak", "5m");
-    submit(&cluster, 0, &form).assert(200, &["The fleet is moving to flipped."]);
-    cluster.until("the canary reads gossip", || cluster.node(2).primary_store() == StoreKind::Memberlist);
-    cluster.advance(30 * SECOND);
-    cluster
-}
-
 #[test]
 fn a_form_from_an_earlier_stage_is_refused_and_rolls_nothing_back() {
     let cluster = guided::fleet(3, 1);
@@ -122,69 +111,6 @@ fn the_page_follows_every_stage_and_tolerates_double_clicks() {
     }
 }
 
-#[test]
-fn every_node_counts_the_soak_down() {
-    let cluster = soaking();
-    let timers = || {
-        [0, 1, 2, 3].map(|number| {
-            let text = page(&cluster, number).text().replace("about ", "");
-            let (_, rest) = text.split_once("The soak time ends in ").unwrap_or_else(|| panic!("{number}: {text}"));
-            rest.split('.').next().unwrap().to_owned()
-        })
-    };
-    let early = timers();
-    cluster.advance(120 * SECOND);
-    let late = timers();
-    for timers in [&early, &late] {
-        assert!(timers.iter().all(|timer| timer[..2] == timers[0][..2]), "{timers:?}");
-    }
-    assert!(late[1] < early[1], "{early:?} {late:?}");
-    let other = page(&cluster, 1);
-    other.assert(200, &["node-0 leads", "Primary: inmemory", "Primary: memberlist"]);
-    assert!(other.find_form("Flip").is_none() && other.find_form("Roll back").is_some());
-}
-
-#[test]
-fn a_lost_leader_is_reported_and_another_node_repeats_its_step() {
-    for (restarts, alert) in [(false, "The leader is dead; repeat the step here."), (true, "The leader has restarted")]
-    {
-        let mut cluster = soaking();
-        cluster.kill(0);
-        if restarts {
-            cluster.restart(0);
-        }
-        cluster.advance(20 * SECOND);
-        let lost = page(&cluster, 1);
-        let text = lost.assert(200, &[alert, "the canaries keep reading memberlist"]).text();
-        assert!(!text.contains("node-0 leads") && !text.contains("soak time ends"), "{text}");
-
-        let repeat = confirmed(&lost, "Repeat");
-        assert_eq!([repeat.get("canary"), repeat.get("soak")], ["node-2", "5m"]);
-        let elsewhere = confirmed(&page(&cluster, 3), "Repeat");
-        for _ in 0..2 {
-            submit(&cluster, 1, &repeat).assert(200, &["The fleet is moving to flipped.", "node-1 leads"]);
-        }
-        cluster.advance(5 * SECOND);
-        submit(&cluster, 3, &elsewhere).assert(409, &["already resumed"]);
-        wait_for(&cluster, 1, Stage::Flipped);
-    }
-}
-
-#[test]
-fn a_failed_flip_stands_out_until_the_next_order() {
-    let mut cluster = soaking();
-    cluster.kill(2);
-    wait_for(&cluster, 0, Stage::Shadow);
-    cluster.advance(5 * SECOND);
-    for number in [0, 1] {
-        let page = cluster.run(open(cluster.node(number), "/migration?ordered=flipped"));
-        page.assert(200, &["The flip did not complete. The fleet is at shadow.", "canary node-2 is not alive"]);
-        assert!(page.html.contains(r#"class="alert" id="setback""#) && !page.html.contains("is moving to"));
-    }
-    let again = submit(&cluster, 0, &confirmed(&page(&cluster, 0), "Flip"));
-    assert!(!again.assert(200, &[]).html.contains("setback"));
-}
-
 mod slow {
     use annulus::Node;
     use annulus_testkit::cluster::fleet::{Fleet, WAIT_TIMEOUT, two_stores};
@@ -192,6 +118,87 @@ mod slow {
     use annulus_testkit::wait_until;
 
     use super::*;
+
+    /// Returns a fleet in which node 0 leads a flip, and the canary node 2 has soaked for half a minute.
+    fn soaking(soak: &str) -> Cluster {
+        let cluster = guided::fleet(4, 1);
+        reach(&cluster, Stage::Shadow);
+        let form = confirmed(&page(&cluster, 0), "Flip").with("canary", "node-2").with("soak", soak);
+        submit(&cluster, 0, &form).assert(200, &["The fleet is moving to flipped."]);
+        cluster.until("the canary reads gossip", || cluster.node(2).primary_store() == StoreKind::Memberlist);
+        cluster.advance(30 * SECOND);
+        cluster
+    }
+
+    #[test]
+    fn every_node_counts_the_soak_down() {
+        let cluster = soaking("5m");
+        let timers = || {
+            [0, 1, 2, 3].map(|number| {
+                let text = page(&cluster, number).text().replace("about ", "");
+                let (_, rest) = text.split_once("The soak time ends in ").unwrap_or_else(|| panic!("{number}: {text}"));
+                rest.split('.').next().unwrap().to_owned()
+            })
+        };
+        let early = timers();
+        cluster.advance(120 * SECOND);
+        let late = timers();
+        for timers in [&early, &late] {
+            assert!(timers.iter().all(|timer| timer[..2] == timers[0][..2]), "{timers:?}");
+        }
+        assert!(late[1] < early[1], "{early:?} {late:?}");
+        let other = page(&cluster, 1);
+        other.assert(200, &["node-0 leads", "Primary: inmemory", "Primary: memberlist"]);
+        assert!(other.find_form("Flip").is_none() && other.find_form("Roll back").is_some());
+    }
+
+    #[test]
+    fn a_lost_leader_is_reported_and_another_node_repeats_its_step() {
+        for (restarts, alert) in
+            [(false, "The leader is dead; repeat the step here."), (true, "The leader has restarted")]
+        {
+            let mut cluster = soaking("1m");
+            cluster.kill(0);
+            if restarts {
+                cluster.restart(0);
+            }
+            cluster.advance(20 * SECOND);
+            let lost = page(&cluster, 1);
+            let text = lost.assert(200, &[alert, "the canaries keep reading memberlist"]).text();
+            assert!(!text.contains("node-0 leads") && !text.contains("soak time ends"), "{text}");
+
+            if !restarts {
+                lost.assert(200, &["A canary has a blocker", "Blockers of the step from shadow to flipped"]);
+                cluster.advance(90 * SECOND);
+            }
+            let lost = page(&cluster, 1);
+            assert!(!lost.assert(200, &[alert]).text().contains("A canary has a blocker"), "{}", lost.text());
+            let repeat = confirmed(&lost, "Repeat");
+            assert_eq!([repeat.get("canary"), repeat.get("soak")], ["node-2", "1m"]);
+            let elsewhere = confirmed(&page(&cluster, 3), "Repeat");
+            for _ in 0..2 {
+                submit(&cluster, 1, &repeat).assert(200, &["The fleet is moving to flipped.", "node-1 leads"]);
+            }
+            cluster.advance(5 * SECOND);
+            submit(&cluster, 3, &elsewhere).assert(409, &["already resumed"]);
+            wait_for(&cluster, 1, Stage::Flipped);
+        }
+    }
+
+    #[test]
+    fn a_failed_flip_stands_out_until_the_next_order() {
+        let mut cluster = soaking("1m");
+        cluster.kill(2);
+        wait_for(&cluster, 0, Stage::Shadow);
+        cluster.advance(5 * SECOND);
+        for number in [0, 1] {
+            let page = cluster.run(open(cluster.node(number), "/migration?ordered=flipped"));
+            page.assert(200, &["The flip did not complete. The fleet is at shadow.", "canary node-2 is not alive"]);
+            assert!(page.html.contains(r#"class="alert" id="setback""#) && !page.html.contains("is moving to"));
+        }
+        let again = submit(&cluster, 0, &confirmed(&page(&cluster, 0), "Flip"));
+        assert!(!again.assert(200, &[]).html.contains("setback"));
+    }
 
     /// Reloads the page until it has all these phrases. Every load must succeed.
     async fn wait_for_page(node: &Node, phrases: &[&str]) -> Page {
@@ -221,19 +228,19 @@ mod slow {
         wait_for_page(node, &["The fleet is at shadow", "primary is consul"]).await;
 
         consul.pause();
-        let hung = wait_for_page(node, &["Writes to the primary fail", "Blockers of the step from shadow to flipped"]);
+        let hung = wait_for_page(node, &["Writes to consul fail", "a rollback to consul would not be possible"]);
         let hung = hung.await;
         assert!(!hung.html.contains("<title>Healthy"), "{}", hung.text());
         consul.resume();
         fleet.wait_for_heartbeats().await;
         let recovered = open(node, "/migration").await;
-        assert!(!recovered.text().contains("Writes to the primary fail"), "{}", recovered.text());
+        assert!(!recovered.text().contains("Writes to consul fail"), "{}", recovered.text());
         confirmed(&recovered, "Flip").submit(node).await.assert(200, &[]);
         wait_for_page(node, &["The fleet is at flipped", "primary is memberlist", "Safe: consul has all data"]).await;
 
         consul.stop();
         let dead = wait_for_page(node, &["Not safe yet: consul", "Last error", "would block a rollback"]).await;
-        assert!(!dead.text().contains("Writes to the primary fail"), "{}", dead.text());
+        assert!(!dead.text().contains("Writes to consul fail"), "{}", dead.text());
         fleet.stop().await;
     }
 }

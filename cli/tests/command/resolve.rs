@@ -118,7 +118,8 @@ async fn named_keys_are_listed_planned_kept_and_discarded() {
     assert!(!stores.resolve("map/b --discard", 0, &["old: deleted the key", "[2J"]).contains('\u{1b}'));
     let report: Value = serde_json::from_str(&stores.resolve("map/c --keep old --output json", 0, &[])).unwrap();
     let change = json!({ "store": "new", "written": [], "removed": ["z"], "deletes_key": true });
-    assert_eq!(report["resolved"], json!([{ "key": "map/c", "changes": [change] }]));
+    let digest = "03620824ba95e06f9eb6aab6cb78181d";
+    assert_eq!(report["resolved"], json!([{ "key": "map/c", "changes": [change], "digest": digest }]));
     assert_eq!([stores.entries("map/b").await, stores.entries("map/c").await], [["", ""]; 2]);
     stores.resolve("--all", 0, &["nothing to resolve"]);
     stores.migrate("parity", 0);

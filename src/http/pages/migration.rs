@@ -120,7 +120,7 @@ fn stores(node: &Node, status: &MigrationStatus) -> Markup {
             "."
         }
         @if let Some(error) = own {
-            p.alert id="primary-error" { strong { "▲ Writes to the primary fail: " } (message(&error)) }
+            p.alert id="primary-error" { strong { "▲ Writes to " (status.primary) " fail: " } (message(&error)) }
         }
     }
 }

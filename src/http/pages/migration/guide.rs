@@ -30,6 +30,9 @@ pub(super) fn alerts(call: &Call, status: &GuideStatus) -> Markup {
 
 fn lost_leader(node: &Node, status: &GuideStatus, epoch: &Epoch) -> Markup {
     let is_running = status.fleet.nodes.contains_key(&epoch.issuer) || epoch.issuer == node.gossip_name();
+    // The instance of a dead leader closes the gate `members` until its heartbeat has timed out.
+    let canaries = epoch.canary.iter().flatten().filter_map(|id| status.fleet.nodes.get(id)?.as_ref());
+    let has_blocker = canaries.flat_map(|ack| ack.closed.keys()).any(|gate| !epoch.overrides.contains_key(gate));
     html! {
         p.alert id="lost-leader" {
             strong {
@@ -41,6 +44,9 @@ fn lost_leader(node: &Node, status: &GuideStatus, epoch: &Epoch) -> Markup {
             " No node takes over by itself"
             @if matches!(epoch.step, Step::Commit { only: Some(_), .. }) {
                 ", so the canaries keep reading " (epoch.to) ", and the other nodes " (epoch.from)
+                @if has_blocker {
+                    ". A canary has a blocker, so repeating the step now may return the fleet to " (epoch.stage)
+                }
             }
             "."
         }
