@@ -92,7 +92,7 @@ pub(crate) fn log_filter(text: &str) -> Result<String, String> {
 impl Agent {
     pub(crate) fn run(self) -> anyhow::Result<ExitCode> {
         let log = self.start_logging()?;
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+        let runtime = runtime()?;
         let ended = runtime.block_on(self.serve(log));
         // A thread may be blocked on a file read forever, so do not wait for it.
         runtime.shutdown_timeout(Duration::from_secs(1));
@@ -221,4 +221,13 @@ fn catch_sigxfsz() -> std::io::Result<()> {
 #[expect(clippy::unnecessary_wraps, reason = "as on Unix")]
 fn catch_sigxfsz() -> std::io::Result<()> {
     Ok(())
+}
+
+/// Starts a runtime with a thread for each core.
+pub(crate) fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
+    let built = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    built.map_err(|error| match error.kind() {
+        std::io::ErrorKind::WouldBlock => anyhow::anyhow!(crate::output::log::no_thread(&error)),
+        _ => anyhow::Error::new(error).context("cannot start the runtime"),
+    })
 }

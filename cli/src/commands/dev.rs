@@ -86,7 +86,7 @@ enum DevCommand {
 
 impl Dev {
     pub(crate) fn run(self, output: Format) -> anyhow::Result<ExitCode> {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+        let runtime = crate::agent::runtime()?;
         let result = runtime.block_on(async {
             match &self.command {
                 Some(DevCommand::Kill(target)) => target.request(Action::Kill, output).await,

@@ -175,7 +175,8 @@ fn write(to: &mut impl Write, mut text: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-fn no_thread(cause: &dyn Display) -> String {
+/// Returns the error message for a thread that the system has refused.
+pub(crate) fn no_thread(cause: &dyn Display) -> String {
     format!("cannot start a thread: {cause}. Raise the limit on tasks (ulimit -u, TasksMax, pids.max) or on memory")
 }
 
