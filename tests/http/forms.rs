@@ -192,6 +192,17 @@ fn a_conflict_shows_the_new_value_and_keeps_the_input() {
 }
 
 #[test]
+fn a_form_whose_key_was_deleted_creates_it_only_when_submitted_again() {
+    for backend in [None, Some(MemoryBackend::default())] {
+        let cluster = with_key(backend);
+        let form = entry_form(&cluster, r#""mine""#);
+        cluster.run(request(cluster.node(0), Method::DELETE, KEY_ROUTE, String::new()));
+        let again = submit(&cluster, &form).assert(409, &["This key was deleted"]).form("Write");
+        submit(&cluster, &again).assert(200, &["The entry was written.", "mine"]);
+    }
+}
+
+#[test]
 fn the_input_survives_an_outage_of_the_store() {
     let backend = MemoryBackend::default();
     let cluster = with_key(Some(backend.clone()));

@@ -1,5 +1,6 @@
 //! The form that changes one entry of a map.
 
+use ::http::StatusCode;
 use annulus_core::kv::{CasOutcome, StoreKind, json};
 use maud::{Markup, html};
 use serde_json::Value as Json;
@@ -85,7 +86,7 @@ async fn write_entry(call: &Call) -> Result<&'static str, ApiError> {
         Ok(CasOutcome::Written { .. }) if removes => Ok("The entry was removed."),
         Ok(CasOutcome::Written { .. }) => Ok("The entry was written."),
         Ok(CasOutcome::Unchanged) => Ok("There was nothing to change."),
-        Err(error) if error.status != ::http::StatusCode::CONFLICT => Err(error),
+        Err(error) if error.status != StatusCode::CONFLICT => Err(error),
         Err(_) if has_entry(call, entry, text).await => Ok(unchanged),
         Err(error) => Err(ApiError::conflict(format!(
             "nothing was written: the key has changed since the page was loaded ({}). Check its value, then submit \
@@ -109,6 +110,14 @@ async fn has_entry(call: &Call, entry: &str, text: &str) -> bool {
 /// Renders the key's page after a refusal. If the key cannot be read, renders only the form, so that the input is kept.
 async fn show_again(call: Call) -> Result<Response, ApiError> {
     let Err(error) = kv::read(call.node(), call.name("key")).await else { return super::show(call).await };
+    if error.status == StatusCode::NOT_FOUND {
+        let body = html! {
+            p.notice { "This key was deleted. Submit the form again to create it." }
+            (edit(&call, 0))
+        };
+        return Ok(page(&call, "store", &visible(call.name("key")), &body));
+    }
+
     // The page shows no newer value, so the form keeps its condition.
     let version = input(&call, "version").and_then(|version| version.parse().ok()).ok_or_else(|| error.clone())?;
     let store = call.node().written_store();
