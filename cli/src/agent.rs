@@ -227,7 +227,7 @@ fn catch_sigxfsz() -> std::io::Result<()> {
 pub(crate) fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     let built = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     built.map_err(|error| match error.kind() {
-        std::io::ErrorKind::WouldBlock => anyhow::anyhow!(crate::output::log::no_thread(&error)),
+        std::io::ErrorKind::WouldBlock => anyhow::anyhow!(log::no_thread(&error)),
         _ => anyhow::Error::new(error).context("cannot start the runtime"),
     })
 }

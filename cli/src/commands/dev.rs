@@ -36,7 +36,7 @@ use self::control::{Action, Target};
 use self::old_store::{OldStore, Server};
 use self::overview::Overview;
 use crate::address;
-use crate::agent::log_filter;
+use crate::agent::{log_filter, runtime};
 use crate::output::Format;
 use crate::output::log::{Log, print_stderr};
 use crate::signals::{Signal, Signals};
@@ -86,7 +86,7 @@ enum DevCommand {
 
 impl Dev {
     pub(crate) fn run(self, output: Format) -> anyhow::Result<ExitCode> {
-        let runtime = crate::agent::runtime()?;
+        let runtime = runtime()?;
         let result = runtime.block_on(async {
             match &self.command {
                 Some(DevCommand::Kill(target)) => target.request(Action::Kill, output).await,
