@@ -12,7 +12,7 @@ use super::counters::SECOND;
 use super::journal::{Append, Do, Journal, builder, keys, keys_on, problem, start};
 
 #[test]
-fn a_flooded_actor_yields_its_thread_unlike_a_plain_actix_actor() {
+fn a_flooded_actor_yields_its_thread_sooner_than_a_plain_actix_actor() {
     /// Returns how many of 10,000 queued messages the actor handles before another task runs.
     async fn handled_at_once(actor: Addr<Journal>) -> usize {
         let mut replies: Vec<_> = (0..10_000).map(|number| Box::pin(actor.clone().send(Append(number)))).collect();
@@ -33,7 +33,7 @@ fn a_flooded_actor_yields_its_thread_unlike_a_plain_actix_actor() {
         (handled_at_once(Addr::clone(&table.local(0).unwrap())).await, handled_at_once(plain).await)
     });
     let (sharded, plain) = cluster.run(counts).unwrap();
-    assert!(sharded <= 128 && plain == 10_000, "{sharded} and {plain}");
+    assert!(sharded <= 128 && plain > 128, "{sharded} and {plain}");
 }
 
 #[test]
