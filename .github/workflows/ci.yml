@@ -38,7 +38,7 @@ jobs:
       - run: apt-get update && apt-get install --yes --no-install-recommends iproute2 nftables
       # Fetches the Kubernetes control plane, which Debian lacks.
       - uses: mamba-org/setup-micromamba@v3
-      # A fixed version, because each new one adds lints.
+      # The oldest supported version. It is fixed, because each new one adds lints.
       - run: curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.100
       - run: echo "$HOME/.cargo/bin" >> "$GITHUB_PATH"
       - if: matrix.part == 'lints' || matrix.part == 'tests'
@@ -52,17 +52,6 @@ jobs:
           export ANNULUS_SEED="$first..$((first + 200))"
           echo "ANNULUS_SEED=$ANNULUS_SEED"
           scripts/soak product ordinary rooms
-
-  oldest-rust:
-    name: promised Rust version
-    runs-on: ubuntu-latest
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v4
-      - run: |
-          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-          rustup toolchain install "$version" --profile minimal
-          cargo "+$version" check --locked --workspace --bins --lib --examples
 
   macos:
     name: command and demonstration on macOS
