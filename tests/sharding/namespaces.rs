@@ -176,7 +176,7 @@ fn states_move_to_and_from_the_previous_release() {
     in_network(|| {
         let gossip = SocketAddr::from(([127, 0, 0, 1], GOSSIP_PORT));
         let mut new = Host::new(1);
-        new.send(&Setup { id: "new".to_owned(), gossip, seeds: Vec::new(), etcd: None });
+        new.send(&Setup { id: "new".to_owned(), gossip, seeds: Vec::new(), etcd: None, has_key: false });
         new.receive();
         new.order(Order::Call);
         settle(&mut new, 1);

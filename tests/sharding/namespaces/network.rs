@@ -46,7 +46,7 @@ impl Host {
 
     pub(super) fn start(&mut self, etcd: Option<SocketAddr>) {
         let seeds = [1, 2].map(|seed| gossip(seed).to_string()).to_vec();
-        self.send(&Setup { id: format!("n{}", self.number), gossip: gossip(self.number), seeds, etcd });
+        self.send(&Setup { id: format!("n{}", self.number), gossip: gossip(self.number), seeds, etcd, has_key: true });
         self.receive();
     }
 

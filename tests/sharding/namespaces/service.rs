@@ -34,6 +34,8 @@ pub(super) struct Setup {
     pub(super) seeds: Vec<String>,
     /// The etcd server for leases.
     pub(super) etcd: Option<SocketAddr>,
+    /// Whether the node has the gossip key, which it needs beyond loopback.
+    pub(super) has_key: bool,
 }
 
 /// Each further line. The response is a [`Report`].
@@ -157,7 +159,9 @@ async fn start(setup: &Setup) -> (Node, ShardRouter) {
     let ip = setup.gossip.ip();
     let config = Config::builder(&setup.id).bind(ip, setup.gossip.port()).join_members(&setup.seeds);
     let mut config = config.address(format!("{ip}:80")).ring("servers").build().unwrap();
-    config.memberlist.encryption_keys = vec!["AAECAwQFBgcICQoLDA0ODw==".into()];
+    if setup.has_key {
+        config.memberlist.encryption_keys = vec!["AAECAwQFBgcICQoLDA0ODw==".into()];
+    }
     if let Some(etcd) = setup.etcd {
         config.kv.etcd.endpoints = vec![etcd.to_string()];
     }
