@@ -144,7 +144,8 @@ impl Mode {
         match self {
             Self::Plan => Ok(false),
             Self::Write { planned: Some(planned) } if !changes.is_empty() && *planned != digest(changes) => {
-                Err(ResolveError::Refused(format!("{key:?} has changed since its plan was shown, and was left alone")))
+                let reason = format!("{} has changed since its plan was shown, and was left alone", quoted(key));
+                Err(ResolveError::Refused(reason))
             }
             Self::Write { .. } => Ok(true),
         }
@@ -154,7 +155,7 @@ impl Mode {
 fn digest(changes: &[StoreChange]) -> String {
     // Cannot fail: the changes have no maps, and the output is in memory.
     let text = serde_json::to_vec(changes).unwrap_or_default();
-    Sha256::digest(text).iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(text)[..16])
 }
 
 async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, mode: &Mode) -> Result<Vec<StoreChange>, ResolveError> {

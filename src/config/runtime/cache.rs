@@ -17,7 +17,6 @@ use annulus_core::kv::StoreName;
 use sha2::{Digest, Sha256};
 
 use super::document::{Document, candidates, decode};
-use super::loader::hex;
 use super::{RuntimeConfig, RuntimeError};
 use crate::config::state_file;
 use crate::config::{FileError, text};
@@ -93,7 +92,7 @@ pub fn save_last_good(dir: &Path, config: &RuntimeConfig, custom: &[StoreName]) 
     if load(&file).is_ok_and(|saved| saved.as_deref() == Some(body.as_bytes())) {
         return Ok(());
     }
-    let text = format!("{body}{CHECKSUM_PREFIX}{}\n", hex(&Sha256::digest(body.as_bytes())));
+    let text = format!("{body}{CHECKSUM_PREFIX}{}\n", hex::encode(Sha256::digest(body.as_bytes())));
     state_file::replace(&file, text.as_bytes()).map_err(|source| match state_file::set_aside(&file) {
         Ok(()) => CacheError::Io { file, source },
         Err(_) => CacheError::Stays { file, source },
@@ -155,5 +154,5 @@ fn verified(bytes: &[u8]) -> Option<&[u8]> {
     let body = text.get(..start)?;
     let line = text.get(start..)?;
     let sum = line.strip_prefix(CHECKSUM_PREFIX)?.strip_suffix('\n')?;
-    (sum == hex(&Sha256::digest(body.as_bytes()))).then_some(body.as_bytes())
+    (sum == hex::encode(Sha256::digest(body.as_bytes()))).then_some(body.as_bytes())
 }

@@ -156,7 +156,7 @@ impl RuntimeLoader {
 
     /// Returns a short hash of the last good files that does not depend on their paths.
     pub(crate) fn content_hash(&self) -> Option<String> {
-        self.good.as_ref().map(|(digests, _)| hex(&Sha256::digest(digests.concat())[..8]))
+        self.good.as_ref().map(|(digests, _)| hex::encode(&Sha256::digest(digests.concat())[..8]))
     }
 
     /// Returns the hexadecimal SHA-256 of the last good files, or an empty string before the first successful load.
@@ -174,15 +174,10 @@ impl RuntimeLoader {
             hash.update(name.as_bytes());
             hash.update(digest);
         }
-        hex(&hash.finalize())
+        hex::encode(hash.finalize())
     }
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, RuntimeError> {
     text::read(file, MAX_RUNTIME_FILE_BYTES).map_err(RuntimeError::File)
-}
-
-/// Encodes bytes as hexadecimal.
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

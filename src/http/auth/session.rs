@@ -50,7 +50,7 @@ pub(crate) struct Session {
 
 /// Starts a session, and returns the value of its cookie.
 pub(super) fn begin(sessions: &Sessions, token: &Digest, secret: [u8; 32], now: Now) -> String {
-    let value = hex(&secret);
+    let value = hex::encode(secret);
     sessions.begin(sign(token, "session", &value), now.unix_secs().saturating_add_unsigned(LIFETIME.as_secs()));
     value
 }
@@ -88,7 +88,7 @@ pub(crate) fn removed_cookie(head: &Parts, node_id: &str) -> String {
 /// Formats a cookie that is limited to the current directory, `HttpOnly` and `SameSite=Strict`. It is also `Secure` if
 /// the request used TLS. Browsers share cookies among the ports of a host, so the name depends on the port and node.
 fn set_cookie(head: &Parts, node_id: &str, value: &str, lifetime: Duration) -> String {
-    let suffix = hex(&digest(&format!("{} {node_id}", host(head)))[..6]);
+    let suffix = hex::encode(&digest(&format!("{} {node_id}", host(head)))[..6]);
     let secure = if head.extensions.get::<OverTls>().is_some() { "; Secure" } else { "" };
     format!("{COOKIE_PREFIX}{suffix}={value}; Max-Age={}; HttpOnly; SameSite=Strict{secure}", lifetime.as_secs())
 }
@@ -104,11 +104,7 @@ fn sign(token: &Digest, purpose: &str, text: &str) -> String {
     mac.update(purpose.as_bytes());
     mac.update(&[0]);
     mac.update(text.as_bytes());
-    hex(&mac.finalize().into_bytes())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(mac.finalize().into_bytes())
 }
 
 #[cfg(test)]
@@ -137,7 +133,7 @@ mod tests {
         assert_eq!(mark_after(LIFETIME), None);
         assert!(find(&sessions, &digest("other"), &seen, now).is_none());
         assert!(find(&Sessions::default(), &token, &seen, now).is_none());
-        for unknown in ["", &hex(&[2; 32]), &sign(&token, "session", &value)] {
+        for unknown in ["", &hex::encode([2; 32]), &sign(&token, "session", &value)] {
             assert!(find(&sessions, &token, &cookies(unknown), now).is_none(), "{unknown}");
         }
     }

@@ -65,7 +65,7 @@ fn a_damaged_cache_is_refused() {
 fn a_cache_of_a_newer_version_is_refused_with_the_reason() {
     let dir = TempDir::new().unwrap();
     let body = config(None, Some("memberlist")).to_yaml().replace("memberlist", "quantum");
-    let sum = loader::hex(&Sha256::digest(&body));
+    let sum = hex::encode(Sha256::digest(&body));
     fs::write(dir.path().join(CACHE_FILE), format!("{body}# sha256: {sum}\n")).unwrap();
     assert!(matches!(load_last_good(dir.path(), &[]), Err(CacheError::Content(RuntimeError::UnknownStore { .. }))));
 }

@@ -7,6 +7,7 @@ use annulus_core::kv::StoreName;
 use maud::{Markup, html};
 
 use super::blockers::Blockers;
+use super::direction;
 use super::order::{self, Position};
 use crate::http::call::Call;
 use crate::http::pages::display::{count, date, exact_millis, name, rounded_millis, visible};
@@ -207,8 +208,7 @@ fn blockers(node: &Node, status: &GuideStatus, stage: Stage) -> Markup {
     let order = status.epoch.as_ref().filter(|epoch| epoch.stage != epoch.goal);
     let (goal, overrides) =
         order.map_or((Stage::Clean, BTreeMap::new()), |epoch| (epoch.goal, epoch.overrides.clone()));
-    let stores = node.guided_move().map_or(node.config().kv.multi.names().into(), |guided| (guided.from, guided.to));
-    let check = StepCheck { fleet: &status.fleet, stores, overrides: &overrides };
+    let check = StepCheck { fleet: &status.fleet, stores: direction(node), overrides: &overrides };
     let next = stage.toward(goal);
     let verdict = check.preview(status.epoch.as_ref(), &Vec::from_iter([stage].into_iter().chain(next)));
     let mut blockers = Blockers::default();
