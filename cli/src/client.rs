@@ -35,8 +35,8 @@ const MAX_LINE: usize = 128 << 20;
 /// Options that select the nodes to query.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeArgs {
-    /// URL of the node's HTTP API. `keys`, `wait`, `label plan`, `migrate preflight` and `debug bundle` accept several
-    /// nodes: repeat the option, separate URLs with commas, or use --all.
+    /// URL of the node's HTTP API. `keys`, `wait`, `label plan`, `migrate preflight`, `migrate override` and
+    /// `debug bundle` accept several nodes: repeat the option, separate URLs with commas, or use --all.
     #[arg(
         long,
         global = true,

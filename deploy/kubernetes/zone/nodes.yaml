@@ -30,7 +30,7 @@ spec:
         prometheus.io/path: /metrics
     spec:
       # Allows four shutdown steps to reach `memberlist.leave_timeout` (20 s), plus 5 s for HTTP responses. On a quiet
-      # ring it takes under a second. Add the largest `rings[].final_sleep`, and `hand_over_timeout` if you use it.
+      # ring it takes under a second. docs/maintenance.md lists the timeouts to add for shards, rows and flushing.
       terminationGracePeriodSeconds: 90
       # Nodes do not use the Kubernetes API or the environment variables for services.
       automountServiceAccountToken: false
