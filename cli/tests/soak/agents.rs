@@ -28,6 +28,8 @@ pub(crate) struct Agents {
     /// Whether each agent also keeps the values in that directory.
     pub(crate) durable: bool,
     heartbeat: Duration,
+    /// Keeps the fleet apart from another test's node that takes over the port of a stopped seed.
+    label: String,
     /// The logs of the processes that [`Agents::restart_first`] has stopped.
     earlier_logs: Vec<String>,
 }
@@ -45,6 +47,7 @@ impl Agents {
             have_disks: false,
             durable: false,
             heartbeat,
+            label: format!("soak-{}", rand::random::<u32>()),
             earlier_logs: Vec::new(),
         }
     }
@@ -68,10 +71,11 @@ impl Agents {
             std::fs::create_dir_all(&disk).unwrap();
         }
         let durable = self.durable;
+        let label = &self.label;
         let config = format!(
             "node: {{ id: {id}, address: '{id}.test:9095', data_dir: '{disk}' }}\n\
              memberlist: {{ bind_addr: [127.0.0.1], bind_port: 0, join_members: [{}], rejoin_interval: 2s, \
-             durable: {durable} }}\n\
+             durable: {durable}, cluster_label: {label} }}\n\
              rings: [{{ name: {RING}, num_tokens: 32, heartbeat_period: {seconds}s, heartbeat_timeout: {}s, \
              min_ready_duration: 0s, auto_forget_unhealthy_periods: 2, tokens_file_path: '{tokens}' }}]\n\
              http: {{ listen: '127.0.0.1:0' }}\n{}",
