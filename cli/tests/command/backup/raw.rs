@@ -96,6 +96,8 @@ async fn overwriting_removes_an_entry_that_only_the_secondary_has() {
     let backend = MemoryBackend::default();
     let build = |builder| with_types(builder).backend("old", backend.clone());
     let app = Application::start("a", |config| mirrored(config, "memberlist", "old"), build).await;
+    // A listing waits until the node has restored gossip. An import is refused until then.
+    assert!(app.node.store().list("annulus/kv/").await.unwrap().is_empty());
     let in_old = on_backend(&backend, with_types).await;
     in_old.run(r#"kv put annulus/kv/old/a {"other":1}"#, 0, &[]);
 
