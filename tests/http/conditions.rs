@@ -72,33 +72,37 @@ fn the_form_marks_its_condition_as_local_in_gossip() {
     assert_eq!(submit("&value=3&condition=local"), 409);
 }
 
-#[test]
-fn a_condition_is_refused_while_another_node_uses_the_other_store() {
-    for (new, after_flip) in [("memberlist", 422), ("new", 200)] {
-        let files = [(); 2].map(|()| RuntimeFile::new(MIRROR));
-        let paths = files.each_ref().map(RuntimeFile::path);
-        let configure = move |number: usize, config: &mut Config| {
-            config.kv.set_multi("old".parse::<StoreName>().unwrap(), new.parse::<StoreName>().unwrap());
-            config.rings[0].replication_factor = 1;
-            config.runtime_config.file = vec![paths[number].clone()];
-        };
-        let builder = Cluster::builder(2).backend("new", MemoryBackend::default());
-        let cluster = builder.backend("old", MemoryBackend::default()).configure(configure).start();
-        let flip = |number: usize| {
-            files[number].write(&format!("multi_kv_config: {{ primary: {new}, mirror_enabled: true }}\n"));
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_condition_is_refused_while_another_node_uses_the_other_store() {
+        for (new, after_flip) in [("memberlist", 422), ("new", 200)] {
+            let files = [(); 2].map(|()| RuntimeFile::new(MIRROR));
+            let paths = files.each_ref().map(RuntimeFile::path);
+            let configure = move |number: usize, config: &mut Config| {
+                config.kv.set_multi("old".parse::<StoreName>().unwrap(), new.parse::<StoreName>().unwrap());
+                config.rings[0].replication_factor = 1;
+                config.runtime_config.file = vec![paths[number].clone()];
+            };
+            let builder = Cluster::builder(2).backend("new", MemoryBackend::default());
+            let cluster = builder.backend("old", MemoryBackend::default()).configure(configure).start();
+            let flip = |number: usize| {
+                files[number].write(&format!("multi_kv_config: {{ primary: {new}, mirror_enabled: true }}\n"));
+                cluster.advance(3 * MINUTE);
+                assert_eq!(cluster.node(number).primary_store().as_str(), new);
+            };
             cluster.advance(3 * MINUTE);
-            assert_eq!(cluster.node(number).primary_store().as_str(), new);
-        };
-        cluster.advance(3 * MINUTE);
-        assert_eq!([0, 1].map(|number| claim(&cluster, number, "before", None).status), [200, 409]);
+            assert_eq!([0, 1].map(|number| claim(&cluster, number, "before", None).status), [200, 409]);
 
-        flip(1);
-        let refused = claim(&cluster, 0, "split", None);
-        assert!(refused.status == 503 && refused.text.contains("another store than old"), "{refused:?}");
-        assert!([422, 503].contains(&claim(&cluster, 1, "split", None).status));
-        assert_eq!(claim(&cluster, 0, "split", LOCAL).status, 200);
+            flip(1);
+            let refused = claim(&cluster, 0, "split", None);
+            assert!(refused.status == 503 && refused.text.contains("another store than old"), "{refused:?}");
+            assert!([422, 503].contains(&claim(&cluster, 1, "split", None).status));
+            assert_eq!(claim(&cluster, 0, "split", LOCAL).status, 200);
 
-        flip(0);
-        assert_eq!(claim(&cluster, 0, "after", None).status, after_flip);
+            flip(0);
+            assert_eq!(claim(&cluster, 0, "after", None).status, after_flip);
+        }
     }
 }

@@ -38,35 +38,6 @@ fn decisions(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn a_form_from_an_earlier_stage_is_refused_and_rolls_nothing_back() {
-    let cluster = guided::fleet(3, 1);
-    reach(&cluster, Stage::Dual);
-    cluster.advance(5 * SECOND);
-    let [backfill, abort] = ["Backfill", "Abort"].map(|button| confirmed(&page(&cluster, 1), button));
-    cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Flipped))).unwrap();
-    submit(&cluster, 1, &backfill).assert(409, &["Nothing was changed", "on its way to flipped"]);
-
-    wait_for(&cluster, 0, Stage::Flipped);
-    cluster.advance(5 * SECOND);
-    let before = decisions(&cluster);
-    for form in [&backfill, &abort] {
-        submit(&cluster, 1, form).assert(409, &["the fleet is now at flipped"]).form("Roll back");
-    }
-    for (target, body) in [
-        ("/migration", "goal=shadow&typed=shadow"),
-        ("/api/v1/migration/guide", r#"{"goal": "wired", "back": true, "if_stage": "dual"}"#),
-    ] {
-        assert_eq!(cluster.run(request(cluster.node(1), Method::POST, target, body.to_owned())).status, 409, "{body}");
-    }
-    cluster.advance(60 * SECOND);
-    assert_eq!(decisions(&cluster), before);
-
-    submit(&cluster, 1, &confirmed(&page(&cluster, 1), "Roll back")).assert(200, &["is moving to shadow"]);
-    wait_for(&cluster, 1, Stage::Shadow);
-    page(&cluster, 1).assert(200, &["The flip was reversed. The fleet is at shadow."]);
-}
-
-#[test]
 fn an_invalid_order_shows_its_form_again() {
     let cluster = guided::fleet(3, 1);
     reach(&cluster, Stage::Shadow);
@@ -242,5 +213,38 @@ mod slow {
         let dead = wait_for_page(node, &["Not safe yet: consul", "Last error", "would block a rollback"]).await;
         assert!(!dead.text().contains("Writes to consul fail"), "{}", dead.text());
         fleet.stop().await;
+    }
+
+    #[test]
+    fn a_form_from_an_earlier_stage_is_refused_and_rolls_nothing_back() {
+        let cluster = guided::fleet(3, 1);
+        reach(&cluster, Stage::Dual);
+        cluster.advance(5 * SECOND);
+        let [backfill, abort] = ["Backfill", "Abort"].map(|button| confirmed(&page(&cluster, 1), button));
+        cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Flipped))).unwrap();
+        submit(&cluster, 1, &backfill).assert(409, &["Nothing was changed", "on its way to flipped"]);
+
+        wait_for(&cluster, 0, Stage::Flipped);
+        cluster.advance(5 * SECOND);
+        let before = decisions(&cluster);
+        for form in [&backfill, &abort] {
+            submit(&cluster, 1, form).assert(409, &["the fleet is now at flipped"]).form("Roll back");
+        }
+        for (target, body) in [
+            ("/migration", "goal=shadow&typed=shadow"),
+            ("/api/v1/migration/guide", r#"{"goal": "wired", "back": true, "if_stage": "dual"}"#),
+        ] {
+            assert_eq!(
+                cluster.run(request(cluster.node(1), Method::POST, target, body.to_owned())).status,
+                409,
+                "{body}"
+            );
+        }
+        cluster.advance(60 * SECOND);
+        assert_eq!(decisions(&cluster), before);
+
+        submit(&cluster, 1, &confirmed(&page(&cluster, 1), "Roll back")).assert(200, &["is moving to shadow"]);
+        wait_for(&cluster, 1, Stage::Shadow);
+        page(&cluster, 1).assert(200, &["The flip was reversed. The fleet is at shadow."]);
     }
 }

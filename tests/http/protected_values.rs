@@ -273,15 +273,6 @@ fn incompressible(seed: u64) -> String {
 }
 
 #[test]
-fn values_are_open_if_the_protection_is_turned_off() {
-    let scene = Scene::start(false);
-    scene.fill();
-    for target in ["/api/v1/kv", "/api/v1/problems", "/api/v1/migration/preflight", "/metrics"] {
-        assert!(scene.text(target, &[]).contains(SECRET), "{target}");
-    }
-}
-
-#[test]
 fn probes_metrics_rings_and_the_status_need_no_token() {
     let scene = Scene::start(true);
     scene.cluster.until("the node is ready", || scene.status("/ready", &[]) == 200);
@@ -369,42 +360,6 @@ async fn get_remotely(api: &Api, target: &str, accept: Header<'_>) -> Response {
     api.handle(request).await
 }
 
-#[test]
-fn without_a_token_only_local_clients_see_values() {
-    for is_protected in [true, false] {
-        let configure = move |_, config: &mut Config| config.http.protect_values &= is_protected;
-        let cluster = Cluster::builder(3).configure(configure).start();
-        cluster.run(async {
-            let node = cluster.node(0);
-            let api = Api::new(node.clone());
-            let target = format!("/api/v1/kv/{KEY}");
-            assert_eq!(send(&api, Method::PUT, &target, &[], r#"{"zebra-entry": 1}"#).await.status(), 200);
-            node.raise_problem("application_fault", KEY, Severity::Warning, "zebra-value is invalid");
-
-            let mut shown = BTreeSet::new();
-            for target in ROUTES.iter().flat_map(|route| targets(route.path, 1)) {
-                for accept in [AS_PAGE, AS_JSON] {
-                    let body = body_of(get_remotely(&api, &target, accept).await).await;
-                    shown.extend(body.contains(SECRET).then(|| target.clone()));
-                }
-            }
-            assert_eq!(shown.is_empty(), is_protected, "{shown:?}");
-
-            let remote = get_remotely(&api, &target, AS_JSON).await;
-            assert_eq!(remote.status(), if is_protected { 403 } else { 200 });
-            let refusal = body_of(remote).await;
-            for setting in ["http.admin_token_file", "http.protect_values"] {
-                assert_eq!(refusal.contains(setting), is_protected, "{refusal}");
-            }
-            let proxied = get(&api, &target, &[("x-forwarded-for", "10.0.0.9")]).await;
-            assert_eq!(proxied.status() == 403, is_protected);
-            for local in [&target, "/api/v1/problems"] {
-                assert!(body_of(get(&api, local, &[("sec-fetch-site", "cross-site")]).await).await.contains(SECRET));
-            }
-        });
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_token_only_local_clients_see_the_keys_in_other_nodes_problems() {
     let fleet = Fleet::start(2, |_, _| {}).await;
@@ -454,4 +409,55 @@ async fn a_node_does_not_pass_on_the_keys_in_other_nodes_problems() {
     .await;
     assert!(!body_of(get(&api, "/", &[AS_PAGE]).await).await.contains(SECRET));
     fleet.stop().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn values_are_open_if_the_protection_is_turned_off() {
+        let scene = Scene::start(false);
+        scene.fill();
+        for target in ["/api/v1/kv", "/api/v1/problems", "/api/v1/migration/preflight", "/metrics"] {
+            assert!(scene.text(target, &[]).contains(SECRET), "{target}");
+        }
+    }
+
+    #[test]
+    fn without_a_token_only_local_clients_see_values() {
+        for is_protected in [true, false] {
+            let configure = move |_, config: &mut Config| config.http.protect_values &= is_protected;
+            let cluster = Cluster::builder(3).configure(configure).start();
+            cluster.run(async {
+                let node = cluster.node(0);
+                let api = Api::new(node.clone());
+                let target = format!("/api/v1/kv/{KEY}");
+                assert_eq!(send(&api, Method::PUT, &target, &[], r#"{"zebra-entry": 1}"#).await.status(), 200);
+                node.raise_problem("application_fault", KEY, Severity::Warning, "zebra-value is invalid");
+
+                let mut shown = BTreeSet::new();
+                for target in ROUTES.iter().flat_map(|route| targets(route.path, 1)) {
+                    for accept in [AS_PAGE, AS_JSON] {
+                        let body = body_of(get_remotely(&api, &target, accept).await).await;
+                        shown.extend(body.contains(SECRET).then(|| target.clone()));
+                    }
+                }
+                assert_eq!(shown.is_empty(), is_protected, "{shown:?}");
+
+                let remote = get_remotely(&api, &target, AS_JSON).await;
+                assert_eq!(remote.status(), if is_protected { 403 } else { 200 });
+                let refusal = body_of(remote).await;
+                for setting in ["http.admin_token_file", "http.protect_values"] {
+                    assert_eq!(refusal.contains(setting), is_protected, "{refusal}");
+                }
+                let proxied = get(&api, &target, &[("x-forwarded-for", "10.0.0.9")]).await;
+                assert_eq!(proxied.status() == 403, is_protected);
+                for local in [&target, "/api/v1/problems"] {
+                    assert!(
+                        body_of(get(&api, local, &[("sec-fetch-site", "cross-site")]).await).await.contains(SECRET)
+                    );
+                }
+            });
+        }
+    }
 }

@@ -141,101 +141,6 @@ fn path(step: &str) -> String {
 }
 
 #[test]
-fn a_slow_join_shows_its_progress_and_raises_no_problem() {
-    let mut service = Service::healthy(3);
-    service.assert_verdict(Health::Healthy, "Writes work");
-    assert_eq!(service.metric("changing", ""), Some(0.0));
-    for disk in (0..3).map(|number| service.disk(number)) {
-        (0..40).for_each(|tenant| disk.insert(&format!("tenant-{tenant}"), TestRow::many(4)));
-    }
-    service.disk(3).set_latency(1, Duration::from_millis(1500));
-    service.cluster.add();
-
-    let is_copying = || service.status().change.is_some_and(|change| change.rows_copied > 0);
-    service.cluster.until("the joiner copies rows", is_copying);
-    let fleet: Fleet = service.get("/api/v1/fleet");
-    let change = fleet.rows[0].change.as_ref().unwrap();
-    assert!(change.description == "node-3 joins" && change.waits_for.contains(&"node-3".to_owned()), "{change:?}");
-    assert!(service.ring_page().contains("node-3 joins; "));
-    assert_eq!(service.metric("changing", ""), Some(1.0));
-    assert_eq!(service.metric("change_waits_for", "node-3"), Some(1.0));
-    assert_eq!(service.metric("change_blocked", ""), Some(0.0));
-    assert!(service.metric("change_copied", "").unwrap() > 0.0);
-
-    service.cluster.until("the joiner has caught up", || {
-        assert_eq!(service.problems(), [""; 0]);
-        service.cluster.node(3).verdict().health == Health::Healthy
-    });
-    service.disk(3).set_latency(1, Duration::ZERO);
-    assert_eq!(service.cluster.leave(3), [""; 0]);
-    service.until_healthy();
-    let metrics = service.cluster.run(page(service.cluster.node(0), "/metrics")).1;
-    assert!(!metrics.lines().any(|line| line.contains("code=\"rows_") && !line.ends_with(" 0")), "{metrics}");
-}
-
-#[test]
-fn a_failing_disk_degrades_a_ring_whose_instances_are_all_alive() {
-    let service = Service::healthy(3);
-    assert_eq!([service.metric("may_stop", ""), service.metric("disk_needed", "")], [Some(1.0); 2]);
-    service.disk(2).set_state(DiskState::Full);
-    service.cluster.run(service.rows().tenant("shop").put(&TestRow::many(3))).unwrap();
-    service.cluster.advance(Duration::from_secs(10));
-    assert_eq!(service.metric("requests_total", r#"operation="put",outcome="success""#), Some(1.0));
-    assert_eq!(service.metric("request_duration_seconds_count", "get"), Some(0.0));
-
-    service.assert_verdict(Health::Degraded, "The rows profiles lack a copy on node-2");
-    assert_eq!(service.cluster.node(0).verdict().next_command.as_deref(), Some("annulus rows status"));
-    assert_eq!(service.problems(), [""; 0]);
-    assert_eq!(service.metric("health", "degraded"), Some(1.0));
-    assert_eq!(service.metric("members_lacking", ""), Some(1.0));
-    assert_eq!(service.metric("may_stop", ""), Some(0.0));
-    let page = service.ring_page();
-    assert!(page.contains("must not stop now; its disk is needed") && page.contains("no space left"), "{page}");
-    assert!(service.status().members.iter().all(|member| page.contains(&member.disk)), "{page}");
-
-    service.cluster.advance(LONG);
-    service.assert_problem("rows_degraded", "node-2: its store fails: no space left");
-    assert_eq!(service.cluster.run(annulus_testkit::page(service.cluster.node(0), "/ready")).1, "ready");
-
-    service.disk(2).set_state(DiskState::Working);
-    service.until_healthy();
-    service.cluster.until("the problems have ended", || service.problems().is_empty());
-}
-
-#[test]
-fn rows_on_lost_disks_fail_until_the_loss_is_accepted() {
-    let mut service = Service::healthy(3);
-    let disks: Vec<String> = service.status().members.into_iter().map(|member| member.disk).collect();
-    let lost = json!({ "disks": disks[1..] }).to_string();
-    let refusals = [
-        (lost.as_str(), 409, "responds"),
-        (r#"{"disks": []}"#, 409, "name the disks"),
-        (r#"{"disks": ["node-1"]}"#, 409, "is not a disk id"),
-        (r#"{"disk": "1"}"#, 400, "the body must be"),
-    ];
-    for (body, expected, reason) in refusals {
-        let (code, text) = service.post("/accept-loss", body);
-        assert!(code == expected && text.contains(reason), "{body}: {code} {text}");
-    }
-
-    for number in [1, 2] {
-        service.cluster.kill(number);
-        service.disks.borrow_mut().remove(&number);
-    }
-    service.cluster.restart(1);
-    service.cluster.restart(2);
-    service.cluster.advance(LONG);
-    service.assert_verdict(Health::Failing, "Requests for the rows profiles can fail.");
-    service.assert_problem("rows_failing", "annulus rows accept-loss");
-
-    let (code, text) = service.post("/accept-loss", &lost);
-    assert_eq!(code, 200, "{text}");
-    assert!(serde_json::from_str::<RowsProgress>(&text).unwrap().finished, "{text}");
-    service.until_healthy();
-    assert_eq!(service.post("/accept-loss", &lost).0, 200, "the request can be repeated");
-}
-
-#[test]
 fn unfounded_rows_fail_and_a_refused_founding_names_its_obstacle() {
     let mut service = Service::start(2, |_| true);
     service.cluster.advance(LONG);
@@ -311,4 +216,103 @@ fn steps_need_permission_and_rows_that_the_node_runs() {
     let without = Service::start(1, |_| false);
     assert!(without.get::<RowSets>("/api/v1/rows").rows.is_empty());
     assert_eq!(without.metric("health", ""), None);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_slow_join_shows_its_progress_and_raises_no_problem() {
+        let mut service = Service::healthy(3);
+        service.assert_verdict(Health::Healthy, "Writes work");
+        assert_eq!(service.metric("changing", ""), Some(0.0));
+        for disk in (0..3).map(|number| service.disk(number)) {
+            (0..40).for_each(|tenant| disk.insert(&format!("tenant-{tenant}"), TestRow::many(4)));
+        }
+        service.disk(3).set_latency(1, Duration::from_millis(1500));
+        service.cluster.add();
+
+        let is_copying = || service.status().change.is_some_and(|change| change.rows_copied > 0);
+        service.cluster.until("the joiner copies rows", is_copying);
+        let fleet: Fleet = service.get("/api/v1/fleet");
+        let change = fleet.rows[0].change.as_ref().unwrap();
+        assert!(change.description == "node-3 joins" && change.waits_for.contains(&"node-3".to_owned()), "{change:?}");
+        assert!(service.ring_page().contains("node-3 joins; "));
+        assert_eq!(service.metric("changing", ""), Some(1.0));
+        assert_eq!(service.metric("change_waits_for", "node-3"), Some(1.0));
+        assert_eq!(service.metric("change_blocked", ""), Some(0.0));
+        assert!(service.metric("change_copied", "").unwrap() > 0.0);
+
+        service.cluster.until("the joiner has caught up", || {
+            assert_eq!(service.problems(), [""; 0]);
+            service.cluster.node(3).verdict().health == Health::Healthy
+        });
+        service.disk(3).set_latency(1, Duration::ZERO);
+        assert_eq!(service.cluster.leave(3), [""; 0]);
+        service.until_healthy();
+        let metrics = service.cluster.run(page(service.cluster.node(0), "/metrics")).1;
+        assert!(!metrics.lines().any(|line| line.contains("code=\"rows_") && !line.ends_with(" 0")), "{metrics}");
+    }
+
+    #[test]
+    fn a_failing_disk_degrades_a_ring_whose_instances_are_all_alive() {
+        let service = Service::healthy(3);
+        assert_eq!([service.metric("may_stop", ""), service.metric("disk_needed", "")], [Some(1.0); 2]);
+        service.disk(2).set_state(DiskState::Full);
+        service.cluster.run(service.rows().tenant("shop").put(&TestRow::many(3))).unwrap();
+        service.cluster.advance(Duration::from_secs(10));
+        assert_eq!(service.metric("requests_total", r#"operation="put",outcome="success""#), Some(1.0));
+        assert_eq!(service.metric("request_duration_seconds_count", "get"), Some(0.0));
+
+        service.assert_verdict(Health::Degraded, "The rows profiles lack a copy on node-2");
+        assert_eq!(service.cluster.node(0).verdict().next_command.as_deref(), Some("annulus rows status"));
+        assert_eq!(service.problems(), [""; 0]);
+        assert_eq!(service.metric("health", "degraded"), Some(1.0));
+        assert_eq!(service.metric("members_lacking", ""), Some(1.0));
+        assert_eq!(service.metric("may_stop", ""), Some(0.0));
+        let page = service.ring_page();
+        assert!(page.contains("must not stop now; its disk is needed") && page.contains("no space left"), "{page}");
+        assert!(service.status().members.iter().all(|member| page.contains(&member.disk)), "{page}");
+
+        service.cluster.advance(LONG);
+        service.assert_problem("rows_degraded", "node-2: its store fails: no space left");
+        assert_eq!(service.cluster.run(annulus_testkit::page(service.cluster.node(0), "/ready")).1, "ready");
+
+        service.disk(2).set_state(DiskState::Working);
+        service.until_healthy();
+        service.cluster.until("the problems have ended", || service.problems().is_empty());
+    }
+
+    #[test]
+    fn rows_on_lost_disks_fail_until_the_loss_is_accepted() {
+        let mut service = Service::healthy(3);
+        let disks: Vec<String> = service.status().members.into_iter().map(|member| member.disk).collect();
+        let lost = json!({ "disks": disks[1..] }).to_string();
+        let refusals = [
+            (lost.as_str(), 409, "responds"),
+            (r#"{"disks": []}"#, 409, "name the disks"),
+            (r#"{"disks": ["node-1"]}"#, 409, "is not a disk id"),
+            (r#"{"disk": "1"}"#, 400, "the body must be"),
+        ];
+        for (body, expected, reason) in refusals {
+            let (code, text) = service.post("/accept-loss", body);
+            assert!(code == expected && text.contains(reason), "{body}: {code} {text}");
+        }
+
+        for number in [1, 2] {
+            service.cluster.kill(number);
+            service.disks.borrow_mut().remove(&number);
+        }
+        service.cluster.restart(1);
+        service.cluster.restart(2);
+        service.cluster.advance(LONG);
+        service.assert_verdict(Health::Failing, "Requests for the rows profiles can fail.");
+        service.assert_problem("rows_failing", "annulus rows accept-loss");
+
+        let (code, text) = service.post("/accept-loss", &lost);
+        assert_eq!(code, 200, "{text}");
+        assert!(serde_json::from_str::<RowsProgress>(&text).unwrap().finished, "{text}");
+        service.until_healthy();
+        assert_eq!(service.post("/accept-loss", &lost).0, 200, "the request can be repeated");
+    }
 }

@@ -73,20 +73,6 @@ fn restart_without_seeds(configure: impl Fn(&mut Config) + 'static, downtime: Du
 }
 
 #[test]
-fn a_node_whose_seeds_are_gone_is_found_by_its_name() {
-    for transport in TRANSPORTS {
-        for (downtime, limit) in [(Duration::ZERO, 6 * SECOND), (300 * SECOND, 45 * SECOND)] {
-            for (id, is_found) in [("node-2", true), ("stranger", false)] {
-                let cluster =
-                    restart_without_seeds(move |config| config.memberlist.transport = transport, downtime, id);
-                cluster.advance(limit);
-                assert_eq!(is_known(&cluster, 2), is_found, "{id} after {downtime:?} with {transport:?}");
-            }
-        }
-    }
-}
-
-#[test]
 fn a_failed_member_without_a_tag_must_respond_to_its_name() {
     for (id, is_found) in [("node-2", true), ("stranger", false)] {
         let cluster = restart_without_seeds(without_tag, 300 * SECOND, id);
@@ -118,5 +104,23 @@ fn a_member_can_return_without_a_tag() {
         assert!(is_known(&cluster, 3));
         cluster.complete();
         assert!(cluster.nodes().all(|node| node.labels().unwrap().refused.is_empty()));
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_node_whose_seeds_are_gone_is_found_by_its_name() {
+        for transport in TRANSPORTS {
+            for (downtime, limit) in [(Duration::ZERO, 6 * SECOND), (300 * SECOND, 45 * SECOND)] {
+                for (id, is_found) in [("node-2", true), ("stranger", false)] {
+                    let cluster =
+                        restart_without_seeds(move |config| config.memberlist.transport = transport, downtime, id);
+                    cluster.advance(limit);
+                    assert_eq!(is_known(&cluster, 2), is_found, "{id} after {downtime:?} with {transport:?}");
+                }
+            }
+        }
     }
 }

@@ -36,30 +36,6 @@ fn the_new_owner_of_a_dead_members_address_is_left_alone() {
     assert!(!is_alarmed());
 }
 
-#[test]
-fn a_split_by_a_hasty_label_rollout_heals_even_if_the_seed_is_gone() {
-    for is_seed_gone in [false, true] {
-        let starts = Cell::new(0);
-        let builder = Cluster::builder(3).configure(move |number, config| {
-            // Node 2 enforces the new label at its first restart, and accepts the old one again at its second.
-            let restarts = if number == 2 { starts.replace(starts.get() + 1) } else { 0 };
-            config.memberlist.cluster_label = if restarts == 0 { "old" } else { "new" }.to_owned();
-            config.memberlist.cluster_label_verification_disabled = restarts != 1;
-            config.memberlist.join_members.truncate(1);
-        });
-        let mut cluster = builder.start();
-        if is_seed_gone {
-            cluster.leave(0);
-        }
-        for _ in 0..2 {
-            cluster.kill(2);
-            cluster.restart(2);
-            cluster.advance(5 * MINUTE);
-        }
-        cluster.complete();
-    }
-}
-
 /// Replaces node 2 of the cluster `shop` by node 2 of the cluster `logs`, on real sockets.
 async fn take_over_an_address(customise: impl Fn(&mut Config)) {
     const PORT: u16 = 7946;
@@ -102,15 +78,43 @@ async fn take_over_an_address(customise: impl Fn(&mut Config)) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_namesake_with_the_same_label_and_key_gets_nothing_on_any_transport() {
-    let files = MemberFiles::of(&Authority::new("template"));
-    tokio::join!(
-        take_over_an_address(|_| ()),
-        take_over_an_address(|config| config.memberlist.transport = TransportKind::Tcp),
-        take_over_an_address(|config| {
-            files.apply(config);
-            "members".clone_into(&mut config.memberlist.tls_server_name);
-        }),
-    );
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_split_by_a_hasty_label_rollout_heals_even_if_the_seed_is_gone() {
+        for is_seed_gone in [false, true] {
+            let starts = Cell::new(0);
+            let builder = Cluster::builder(3).configure(move |number, config| {
+                // Node 2 enforces the new label at its first restart, and accepts the old one again at its second.
+                let restarts = if number == 2 { starts.replace(starts.get() + 1) } else { 0 };
+                config.memberlist.cluster_label = if restarts == 0 { "old" } else { "new" }.to_owned();
+                config.memberlist.cluster_label_verification_disabled = restarts != 1;
+                config.memberlist.join_members.truncate(1);
+            });
+            let mut cluster = builder.start();
+            if is_seed_gone {
+                cluster.leave(0);
+            }
+            for _ in 0..2 {
+                cluster.kill(2);
+                cluster.restart(2);
+                cluster.advance(5 * MINUTE);
+            }
+            cluster.complete();
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_namesake_with_the_same_label_and_key_gets_nothing_on_any_transport() {
+        let files = MemberFiles::of(&Authority::new("template"));
+        tokio::join!(
+            take_over_an_address(|_| ()),
+            take_over_an_address(|config| config.memberlist.transport = TransportKind::Tcp),
+            take_over_an_address(|config| {
+                files.apply(config);
+                "members".clone_into(&mut config.memberlist.tls_server_name);
+            }),
+        );
+    }
 }

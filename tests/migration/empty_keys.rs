@@ -46,26 +46,6 @@ fn keys(cluster: &Cluster, number: usize) -> Vec<String> {
 }
 
 #[test]
-fn an_empty_key_exists_after_the_flip_and_a_deleted_one_does_not() {
-    for (old, new) in [("old", "memberlist"), ("memberlist", "new"), ("old", "new")] {
-        let cluster = start(old, new);
-        create_empty(&cluster, "deleted");
-        create_empty(&cluster, "empty");
-        cluster.run(cluster.node(0).kv::<LwwMap<u32>>(PREFIX).delete("deleted")).unwrap();
-        // The entry's tombstone expires.
-        cluster.advance(Duration::from_secs(600));
-        assert_eq!(keys(&cluster, 1), ["empty"]);
-
-        cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Flipped))).unwrap();
-        cluster.until("the order has ended", || !cluster.run(cluster.node(0).guide_status()).unwrap().leads);
-        for number in 0..3 {
-            assert_eq!(cluster.node(number).primary_store().as_str(), new);
-            assert_eq!(keys(&cluster, number), ["empty"], "from {old} to {new}");
-        }
-    }
-}
-
-#[test]
 fn an_empty_key_returns_from_a_backup() {
     let cluster = Cluster::builder(3).build_with(|_, node| node.values::<LwwMap<u32>>(PREFIX)).start();
     create_empty(&cluster, "empty");
@@ -77,4 +57,28 @@ fn an_empty_key_returns_from_a_backup() {
     let (status, report) = cluster.run(api_request(cluster.node(0), Method::POST, "/api/v1/import", &backup));
     assert_eq!(status, 200, "{report}");
     cluster.until("the key is back everywhere", || keys(&cluster, 2) == ["empty"]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn an_empty_key_exists_after_the_flip_and_a_deleted_one_does_not() {
+        for (old, new) in [("old", "memberlist"), ("memberlist", "new"), ("old", "new")] {
+            let cluster = start(old, new);
+            create_empty(&cluster, "deleted");
+            create_empty(&cluster, "empty");
+            cluster.run(cluster.node(0).kv::<LwwMap<u32>>(PREFIX).delete("deleted")).unwrap();
+            // The entry's tombstone expires.
+            cluster.advance(Duration::from_secs(600));
+            assert_eq!(keys(&cluster, 1), ["empty"]);
+
+            cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Flipped))).unwrap();
+            cluster.until("the order has ended", || !cluster.run(cluster.node(0).guide_status()).unwrap().leads);
+            for number in 0..3 {
+                assert_eq!(cluster.node(number).primary_store().as_str(), new);
+                assert_eq!(keys(&cluster, number), ["empty"], "from {old} to {new}");
+            }
+        }
+    }
 }

@@ -62,23 +62,6 @@ fn tenants() -> impl Iterator<Item = String> {
 }
 
 #[test]
-fn a_lookback_finds_the_writes_on_instances_that_joins_have_displaced() {
-    let mut service = Service::start();
-    service.cluster.advance(LOOKBACK);
-    tenants().for_each(|tenant| service.write(&tenant));
-    for _ in 0..3 {
-        service.cluster.add();
-        service.cluster.complete();
-    }
-    let ring = service.ring();
-    assert!(tenants().all(|tenant| service.finds(&ring.tenant_shard_with_lookback(&tenant, LOOKBACK), &tenant)));
-    assert!(!tenants().all(|tenant| service.finds(&ring.tenant_shard(&tenant), &tenant)), "the lookback is needed");
-
-    service.cluster.advance(LOOKBACK + Duration::from_secs(5));
-    assert!(tenants().all(|tenant| ring.tenant_shard_with_lookback(&tenant, LOOKBACK).len() == 3));
-}
-
-#[test]
 fn two_zones_serve_writes_and_reads_while_the_third_restarts() {
     let mut service = Service::start();
     let ring = service.ring();
@@ -91,4 +74,25 @@ fn two_zones_serve_writes_and_reads_while_the_third_restarts() {
     service.cluster.complete();
     assert!(!service.disks.contains_key("node-2"));
     assert!(service.finds(&ring.tenant_shard("shop"), "shop"));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_lookback_finds_the_writes_on_instances_that_joins_have_displaced() {
+        let mut service = Service::start();
+        service.cluster.advance(LOOKBACK);
+        tenants().for_each(|tenant| service.write(&tenant));
+        for _ in 0..3 {
+            service.cluster.add();
+            service.cluster.complete();
+        }
+        let ring = service.ring();
+        assert!(tenants().all(|tenant| service.finds(&ring.tenant_shard_with_lookback(&tenant, LOOKBACK), &tenant)));
+        assert!(!tenants().all(|tenant| service.finds(&ring.tenant_shard(&tenant), &tenant)), "the lookback is needed");
+
+        service.cluster.advance(LOOKBACK + Duration::from_secs(5));
+        assert!(tenants().all(|tenant| ring.tenant_shard_with_lookback(&tenant, LOOKBACK).len() == 3));
+    }
 }

@@ -135,31 +135,6 @@ fn a_dead_observer_delays_no_leave() {
 }
 
 #[test]
-fn all_nodes_may_stop_together_if_packets_are_blocked() {
-    for seed in 0..12 {
-        let cluster = Cluster::builder(4).seed(seed).configure(|_, config| config.rings[0].num_tokens = 4);
-        let mut cluster = cluster.start();
-        let blocked = if seed % 3 == 0 { 1 } else { 4 };
-        for number in 0..4 {
-            cluster.delay(&[number], &Vec::from_iter(0..number), SECOND / 1000 * number as u32);
-            cluster.block_packets(number, number < blocked);
-        }
-        cluster.advance(2 * SECOND);
-
-        let began = cluster.elapsed();
-        for number in 0..4 {
-            cluster.begin_leave(number);
-            cluster.advance(Duration::from_millis(seed * seed * 2));
-        }
-        for number in 0..4 {
-            assert_eq!(cluster.leave(number), [""; 0], "node-{number}, seed {seed}");
-        }
-        let time = cluster.elapsed() - began;
-        assert!(time < 5 * SECOND, "seed {seed}: {time:?}");
-    }
-}
-
-#[test]
 fn nodes_may_stop_in_turn_if_packets_are_blocked() {
     let mut cluster = cluster_with_random_names(4);
     (0..4).for_each(|number| cluster.block_packets(number, true));
@@ -175,4 +150,33 @@ fn a_central_store_confirms_a_leave_behind_a_cut() {
     cluster.cut(&[2], &[0, 1]);
     leave_cleanly(&mut cluster, &[2]);
     cluster.complete();
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn all_nodes_may_stop_together_if_packets_are_blocked() {
+        for seed in 0..12 {
+            let cluster = Cluster::builder(4).seed(seed).configure(|_, config| config.rings[0].num_tokens = 4);
+            let mut cluster = cluster.start();
+            let blocked = if seed % 3 == 0 { 1 } else { 4 };
+            for number in 0..4 {
+                cluster.delay(&[number], &Vec::from_iter(0..number), SECOND / 1000 * number as u32);
+                cluster.block_packets(number, number < blocked);
+            }
+            cluster.advance(2 * SECOND);
+
+            let began = cluster.elapsed();
+            for number in 0..4 {
+                cluster.begin_leave(number);
+                cluster.advance(Duration::from_millis(seed * seed * 2));
+            }
+            for number in 0..4 {
+                assert_eq!(cluster.leave(number), [""; 0], "node-{number}, seed {seed}");
+            }
+            let time = cluster.elapsed() - began;
+            assert!(time < 5 * SECOND, "seed {seed}: {time:?}");
+        }
+    }
 }

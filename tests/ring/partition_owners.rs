@@ -38,39 +38,43 @@ fn an_owner_that_leaves_before_it_has_seen_its_entry_is_removed() {
     }
 }
 
-#[test]
-fn owners_with_disks_keep_a_locked_inactive_partition_through_a_full_stop() {
-    for (has_disks, is_damaged) in [(true, false), (false, false), (true, true)] {
-        let directory = tempfile::tempdir().unwrap();
-        let root = directory.path().to_owned();
-        let builder = Cluster::builder(2).configure(move |number, config| {
-            config.partition_rings = vec![PartitionRingConfig::named(PARTITIONS)];
-            if has_disks {
-                config.node.data_dir = root.join(number.to_string()).display().to_string();
-            }
-        });
-        let mut cluster = builder.start();
-        let ring = |cluster: &Cluster| cluster.node(0).partition_ring(PARTITIONS).unwrap();
-        let partition = |cluster: &Cluster| ring(cluster).snapshot().desc().partitions[&1].clone();
-        cluster.advance(Duration::from_secs(30));
-        cluster.run(ring(&cluster).change_state(1, PartitionState::Inactive)).unwrap();
-        cluster.run(ring(&cluster).lock_state(1, true)).unwrap();
-        cluster.advance(Duration::from_secs(2));
-        let before = partition(&cluster);
+mod slow {
+    use super::*;
 
-        (0..2).for_each(|number| drop(cluster.leave(number)));
-        if is_damaged {
-            std::fs::write(directory.path().join("1/ingest.partitions"), "{").unwrap();
+    #[test]
+    fn owners_with_disks_keep_a_locked_inactive_partition_through_a_full_stop() {
+        for (has_disks, is_damaged) in [(true, false), (false, false), (true, true)] {
+            let directory = tempfile::tempdir().unwrap();
+            let root = directory.path().to_owned();
+            let builder = Cluster::builder(2).configure(move |number, config| {
+                config.partition_rings = vec![PartitionRingConfig::named(PARTITIONS)];
+                if has_disks {
+                    config.node.data_dir = root.join(number.to_string()).display().to_string();
+                }
+            });
+            let mut cluster = builder.start();
+            let ring = |cluster: &Cluster| cluster.node(0).partition_ring(PARTITIONS).unwrap();
+            let partition = |cluster: &Cluster| ring(cluster).snapshot().desc().partitions[&1].clone();
+            cluster.advance(Duration::from_secs(30));
+            cluster.run(ring(&cluster).change_state(1, PartitionState::Inactive)).unwrap();
+            cluster.run(ring(&cluster).lock_state(1, true)).unwrap();
+            cluster.advance(Duration::from_secs(2));
+            let before = partition(&cluster);
+
+            (0..2).for_each(|number| drop(cluster.leave(number)));
+            if is_damaged {
+                std::fs::write(directory.path().join("1/ingest.partitions"), "{").unwrap();
+            }
+            (0..2).for_each(|number| cluster.restart(number));
+            let is_kept = has_disks && !is_damaged;
+            for _ in 0..60 {
+                cluster.advance(Duration::from_secs(1));
+                let is_written = |key: u32| ring(&cluster).partition_for_key(key << 26) == Some(1);
+                assert!(!is_kept || !(0..64).any(is_written));
+            }
+            assert_eq!(partition(&cluster) == before, is_kept);
+            assert_eq!(partition(&cluster).state == PartitionState::Active, !is_kept);
+            assert_eq!(problem(cluster.node(1), "read_only_file_not_used").is_some(), is_damaged);
         }
-        (0..2).for_each(|number| cluster.restart(number));
-        let is_kept = has_disks && !is_damaged;
-        for _ in 0..60 {
-            cluster.advance(Duration::from_secs(1));
-            let is_written = |key: u32| ring(&cluster).partition_for_key(key << 26) == Some(1);
-            assert!(!is_kept || !(0..64).any(is_written));
-        }
-        assert_eq!(partition(&cluster) == before, is_kept);
-        assert_eq!(partition(&cluster).state == PartitionState::Active, !is_kept);
-        assert_eq!(problem(cluster.node(1), "read_only_file_not_used").is_some(), is_damaged);
     }
 }

@@ -65,39 +65,6 @@ fn keys_keep_their_owners_through_a_rolling_restart_and_a_full_stop() {
     }
 }
 
-#[test]
-fn a_second_process_with_one_id_waits_until_the_first_has_stopped() {
-    for (gossips, crashes) in [(true, false), (true, true), (false, false), (false, true)] {
-        let builder = Cluster::builder(3).configure(|number, config| {
-            config.memberlist.randomize_node_name = true;
-            if number >= 2 {
-                config.node.id = "pod".to_owned();
-            }
-        });
-        let mut cluster = on_store(builder, gossips);
-        let entry = |cluster: &Cluster| cluster.node(0).ring(RING).unwrap().snapshot().instance("pod").cloned();
-        let first = entry(&cluster).unwrap();
-        let second = cluster.add();
-        cluster.until("the second yields", || problem(cluster.node(second), "id_taken").is_some());
-        cluster.advance(20 * SECOND);
-        for _ in 0..200 {
-            cluster.advance(SECOND);
-            assert_eq!(entry(&cluster).unwrap().addr, first.addr);
-            assert!(cluster.node(2).ready().is_ok() && cluster.node(second).ready().is_err());
-        }
-
-        if crashes {
-            cluster.kill(2);
-            cluster.advance(120 * SECOND);
-        } else {
-            assert_eq!(cluster.leave(2), [""; 0]);
-        }
-        cluster.until("the second takes over", || cluster.node(second).ready().is_ok());
-        assert_eq!(&*entry(&cluster).unwrap().addr, cluster.host(second).address());
-        assert_eq!(entry(&cluster).unwrap().tokens, first.tokens);
-    }
-}
-
 mod slow {
     use super::*;
 
@@ -129,6 +96,39 @@ mod slow {
             cluster.kill(successor);
             cluster.until("no lookup uses the dead successor", || users_of_pod(&cluster) == 0);
             assert!(cluster.elapsed() - killed < 30 * SECOND, "the heartbeat had to expire");
+        }
+    }
+
+    #[test]
+    fn a_second_process_with_one_id_waits_until_the_first_has_stopped() {
+        for (gossips, crashes) in [(true, false), (true, true), (false, false), (false, true)] {
+            let builder = Cluster::builder(3).configure(|number, config| {
+                config.memberlist.randomize_node_name = true;
+                if number >= 2 {
+                    config.node.id = "pod".to_owned();
+                }
+            });
+            let mut cluster = on_store(builder, gossips);
+            let entry = |cluster: &Cluster| cluster.node(0).ring(RING).unwrap().snapshot().instance("pod").cloned();
+            let first = entry(&cluster).unwrap();
+            let second = cluster.add();
+            cluster.until("the second yields", || problem(cluster.node(second), "id_taken").is_some());
+            cluster.advance(20 * SECOND);
+            for _ in 0..200 {
+                cluster.advance(SECOND);
+                assert_eq!(entry(&cluster).unwrap().addr, first.addr);
+                assert!(cluster.node(2).ready().is_ok() && cluster.node(second).ready().is_err());
+            }
+
+            if crashes {
+                cluster.kill(2);
+                cluster.advance(120 * SECOND);
+            } else {
+                assert_eq!(cluster.leave(2), [""; 0]);
+            }
+            cluster.until("the second takes over", || cluster.node(second).ready().is_ok());
+            assert_eq!(&*entry(&cluster).unwrap().addr, cluster.host(second).address());
+            assert_eq!(entry(&cluster).unwrap().tokens, first.tokens);
         }
     }
 }

@@ -96,23 +96,27 @@ fn a_roll_that_waits_for_readiness_may_empty_every_disk() {
     }
 }
 
-#[test]
-fn an_empty_instance_or_a_gateway_that_is_cut_off_is_not_ready_and_reports_no_missing_layout() {
-    for number in [2, 3] {
-        let builder = with_gateway(Cluster::builder(4), 3);
-        let ready = ReadyWithoutSeeds::Always;
-        let mut fleet =
-            Fleet::filled(builder.configure(move |_, config| config.memberlist.ready_without_seeds = ready));
-        let others: Vec<usize> = (0..4).filter(|other| *other != number).collect();
-        fleet.cluster.cut(&[number], &others);
-        fleet.replace_disk(number, MemoryDisk::new());
-        fleet.cluster.advance(60 * SECOND);
-        assert_contains(format!("{:?}", fleet.cluster.node(number).ready()), "has not read the ring");
-        assert_fails(fleet.get(number, "row-0"), Unavailable, "has not read the ring");
+mod slow {
+    use super::*;
 
-        fleet.cluster.heal();
-        fleet.cluster.until("the node is ready", || fleet.cluster.node(number).ready().is_ok());
-        assert_eq!(fleet.copies(&TestRow::new("row-0", 1)), 3);
-        assert_eq!(fleet.all(number), Fleet::data());
+    #[test]
+    fn an_empty_instance_or_a_gateway_that_is_cut_off_is_not_ready_and_reports_no_missing_layout() {
+        for number in [2, 3] {
+            let builder = with_gateway(Cluster::builder(4), 3);
+            let ready = ReadyWithoutSeeds::Always;
+            let mut fleet =
+                Fleet::filled(builder.configure(move |_, config| config.memberlist.ready_without_seeds = ready));
+            let others: Vec<usize> = (0..4).filter(|other| *other != number).collect();
+            fleet.cluster.cut(&[number], &others);
+            fleet.replace_disk(number, MemoryDisk::new());
+            fleet.cluster.advance(60 * SECOND);
+            assert_contains(format!("{:?}", fleet.cluster.node(number).ready()), "has not read the ring");
+            assert_fails(fleet.get(number, "row-0"), Unavailable, "has not read the ring");
+
+            fleet.cluster.heal();
+            fleet.cluster.until("the node is ready", || fleet.cluster.node(number).ready().is_ok());
+            assert_eq!(fleet.copies(&TestRow::new("row-0", 1)), 3);
+            assert_eq!(fleet.all(number), Fleet::data());
+        }
     }
 }

@@ -25,27 +25,6 @@ fn lose_disks(fleet: &mut Fleet, numbers: &[usize]) {
 }
 
 #[test]
-fn requests_fail_after_the_loss_of_two_disks_until_it_is_accepted() {
-    for builder in both_stores(3) {
-        let mut fleet = Fleet::filled(builder);
-        let ids = disk_ids(&fleet);
-        lose_disks(&mut fleet, &[1, 2]);
-        assert_fails(fleet.get(0, "row-0"), Unavailable, "node-1");
-        assert!(fleet.cluster.node(1).ready().is_err());
-        let status = fleet.status(1);
-        assert_eq!(status.health, RowsHealth::Failing);
-        assert_contains(status.summary, "annulus rows accept-loss");
-
-        assert_fails(accept_loss(&fleet, 0, &ids), Refused, "responds");
-        assert_fails(accept_loss(&fleet, 0, &ids[2..]), Refused, "missing too");
-        accept_loss(&fleet, 0, &ids[1..]).unwrap();
-        assert_eq!(fleet.all(1), Fleet::data());
-        fleet.settle();
-        fleet.wait_for_copies(&Fleet::data());
-    }
-}
-
-#[test]
 fn a_loss_is_refused_if_it_names_no_member_or_the_others_have_every_row() {
     let mut fleet = Fleet::filled(central(3));
     let ids = disk_ids(&fleet);
@@ -89,4 +68,29 @@ fn a_barred_disk_returns_as_a_new_member() {
     fleet.settle();
     assert!(!disk_ids(&fleet).contains(&ids[2]));
     assert_eq!(fleet.copies(&newer), 3);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn requests_fail_after_the_loss_of_two_disks_until_it_is_accepted() {
+        for builder in both_stores(3) {
+            let mut fleet = Fleet::filled(builder);
+            let ids = disk_ids(&fleet);
+            lose_disks(&mut fleet, &[1, 2]);
+            assert_fails(fleet.get(0, "row-0"), Unavailable, "node-1");
+            assert!(fleet.cluster.node(1).ready().is_err());
+            let status = fleet.status(1);
+            assert_eq!(status.health, RowsHealth::Failing);
+            assert_contains(status.summary, "annulus rows accept-loss");
+
+            assert_fails(accept_loss(&fleet, 0, &ids), Refused, "responds");
+            assert_fails(accept_loss(&fleet, 0, &ids[2..]), Refused, "missing too");
+            accept_loss(&fleet, 0, &ids[1..]).unwrap();
+            assert_eq!(fleet.all(1), Fleet::data());
+            fleet.settle();
+            fleet.wait_for_copies(&Fleet::data());
+        }
+    }
 }

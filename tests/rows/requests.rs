@@ -78,22 +78,6 @@ fn a_resize_moves_a_tenant_onto_its_shard() {
 }
 
 #[test]
-fn an_expired_row_is_hidden_at_once_and_removed_later() {
-    let fleet = Fleet::start(central(3));
-    fleet.settle();
-    let session = TestRow::new("session", 1).expiring(UNIX_EPOCH + fleet.cluster.node(0).now().unix + 5 * SECOND);
-    let lasting = TestRow::new("lasting", 1);
-    fleet.put(0, &[session.clone(), lasting.clone()]).unwrap();
-    assert_eq!(fleet.get(1, "session"), Ok(Some(session.clone())));
-
-    fleet.cluster.advance(5 * SECOND);
-    assert_eq!(fleet.get(1, "session"), Ok(None));
-    assert_eq!(fleet.all(1), from_ref(&lasting));
-    fleet.cluster.until("the row is removed", || fleet.copies(&session) == 0);
-    assert_eq!(fleet.copies(&lasting), 3);
-}
-
-#[test]
 fn an_oversized_row_key_or_tenant_is_refused_and_nothing_is_written() {
     let fleet = Fleet::start(central(3));
     let small = TestRow::new("small", 1);
@@ -155,4 +139,24 @@ fn old_instances_accept_a_new_row_type_unless_they_would_drop_a_field() {
     fleet.cluster.run(shop.put(&[row(2, None)])).unwrap();
     assert_fails(fleet.cluster.run(shop.put(&[row(3, Some("a@example.com"))])), BadRow, "would drop");
     assert_eq!(fleet.get(0, "row-0"), Ok(Some(TestRow::new("row-0", 2))));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn an_expired_row_is_hidden_at_once_and_removed_later() {
+        let fleet = Fleet::start(central(3));
+        fleet.settle();
+        let session = TestRow::new("session", 1).expiring(UNIX_EPOCH + fleet.cluster.node(0).now().unix + 5 * SECOND);
+        let lasting = TestRow::new("lasting", 1);
+        fleet.put(0, &[session.clone(), lasting.clone()]).unwrap();
+        assert_eq!(fleet.get(1, "session"), Ok(Some(session.clone())));
+
+        fleet.cluster.advance(5 * SECOND);
+        assert_eq!(fleet.get(1, "session"), Ok(None));
+        assert_eq!(fleet.all(1), from_ref(&lasting));
+        fleet.cluster.until("the row is removed", || fleet.copies(&session) == 0);
+        assert_eq!(fleet.copies(&lasting), 3);
+    }
 }

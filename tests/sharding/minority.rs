@@ -28,21 +28,6 @@ fn assert_serves(cluster: &Cluster, table: &Table) {
 }
 
 #[test]
-fn an_isolated_node_runs_no_shards_unless_it_is_told_to() {
-    for runs in [false, true] {
-        let cluster = Cluster::new(3);
-        let [isolated, other, _] = start(&cluster, |table| if runs { table.run_in_minority() } else { table });
-        cluster.cut(&[0], &[1, 2]);
-        assert_serves(&cluster, &other);
-        assert!(isolated.status().minority);
-        assert_eq!(owned(&isolated), if runs { keys(&isolated).len() } else { 0 });
-
-        cluster.heal();
-        assert_serves(&cluster, &isolated);
-    }
-}
-
-#[test]
 fn the_problem_names_the_command_that_ends_the_minority() {
     let mut cluster = Cluster::new(3);
     let [survivor, _, _] = start(&cluster, |table| table);
@@ -80,36 +65,55 @@ fn one_crash_in_a_fleet_of_two_does_not_stop_the_other_node() {
     }
 }
 
-#[test]
-fn a_fleet_that_scales_down_at_once_keeps_its_state() {
-    let cluster = Cluster::new(5);
-    let [last, ..]: [Table; 5] = start(&cluster, |table| table);
-    assert_serves(&cluster, &last);
-    (1..5).for_each(|number| cluster.begin_leave(number));
-    for _ in 0..600 {
-        cluster.advance(SECOND / 10);
-        assert!(!last.status().minority);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn an_isolated_node_runs_no_shards_unless_it_is_told_to() {
+        for runs in [false, true] {
+            let cluster = Cluster::new(3);
+            let [isolated, other, _] = start(&cluster, |table| if runs { table.run_in_minority() } else { table });
+            cluster.cut(&[0], &[1, 2]);
+            assert_serves(&cluster, &other);
+            assert!(isolated.status().minority);
+            assert_eq!(owned(&isolated), if runs { keys(&isolated).len() } else { 0 });
+
+            cluster.heal();
+            assert_serves(&cluster, &isolated);
+        }
     }
-    for key in keys(&last) {
-        assert_eq!(cluster.run(last.ask(key, Append(2))), Ok(2));
+
+    #[test]
+    fn a_fleet_that_scales_down_at_once_keeps_its_state() {
+        let cluster = Cluster::new(5);
+        let [last, ..]: [Table; 5] = start(&cluster, |table| table);
+        assert_serves(&cluster, &last);
+        (1..5).for_each(|number| cluster.begin_leave(number));
+        for _ in 0..600 {
+            cluster.advance(SECOND / 10);
+            assert!(!last.status().minority);
+        }
+        for key in keys(&last) {
+            assert_eq!(cluster.run(last.ask(key, Append(2))), Ok(2));
+        }
     }
-}
 
-#[test]
-fn replacements_with_new_names_wait_until_they_make_up_half_of_the_fleet() {
-    let mut cluster = Cluster::new(5);
-    let [survivor, ..]: [Table; 5] = start(&cluster, |table| table);
-    (1..5).for_each(|number| cluster.kill(number));
-    cluster.advance(90 * SECOND);
+    #[test]
+    fn replacements_with_new_names_wait_until_they_make_up_half_of_the_fleet() {
+        let mut cluster = Cluster::new(5);
+        let [survivor, ..]: [Table; 5] = start(&cluster, |table| table);
+        (1..5).for_each(|number| cluster.kill(number));
+        cluster.advance(90 * SECOND);
 
-    // The survivor cannot tell these crashes from a partition, so a node that joins it must not start the shards.
-    let first = add(&mut cluster);
-    cluster.advance(60 * SECOND);
-    assert!(first.status().minority);
-    assert_eq!(first.status().counters.started, 0);
+        // The survivor cannot tell these crashes from a partition, so a node that joins it must not start the shards.
+        let first = add(&mut cluster);
+        cluster.advance(60 * SECOND);
+        assert!(first.status().minority);
+        assert_eq!(first.status().counters.started, 0);
 
-    let second = add(&mut cluster);
-    for table in [&survivor, &first, &second] {
-        assert_serves(&cluster, table);
+        let second = add(&mut cluster);
+        for table in [&survivor, &first, &second] {
+            assert_serves(&cluster, table);
+        }
     }
 }

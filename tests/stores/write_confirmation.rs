@@ -114,25 +114,6 @@ fn confirm_through(cluster: &Cluster, number: usize, concern: Concern) -> Result
 }
 
 #[test]
-fn the_smaller_side_of_a_partition_never_becomes_a_majority() {
-    for (smaller, larger) in [(&[0][..], &[1, 2][..]), (&[0, 1], &[2, 3, 4])] {
-        let size = smaller.len() + larger.len();
-        let cluster =
-            Cluster::builder(size).configure(|number, config| config.node.zone = format!("zone-{number}")).start();
-        cluster.advance(Duration::from_secs(10));
-        cluster.cut(smaller, larger);
-        cluster.advance(Duration::from_secs(300));
-        assert_eq!(live_members(cluster.node(0)).len(), smaller.len());
-
-        for concern in [Concern::Majority, Concern::MajorityOfZones] {
-            let error = confirm_through(&cluster, 0, concern).unwrap_err();
-            assert_eq!(error.silent.len(), larger.len(), "{error}");
-            confirm_through(&cluster, size - 1, concern).unwrap();
-        }
-    }
-}
-
-#[test]
 fn a_majority_follows_a_fleet_that_shrinks_by_crashes_and_leaves() {
     let mut cluster = Cluster::new(5);
     for number in [4, 3, 2] {
@@ -217,5 +198,24 @@ mod slow {
         change("other", "stray", false).unwrap();
         cluster.advance(Duration::from_secs(400));
         assert!(confirm("other", &insert).is_ok() && confirm("other", &removal).is_ok());
+    }
+
+    #[test]
+    fn the_smaller_side_of_a_partition_never_becomes_a_majority() {
+        for (smaller, larger) in [(&[0][..], &[1, 2][..]), (&[0, 1], &[2, 3, 4])] {
+            let size = smaller.len() + larger.len();
+            let cluster =
+                Cluster::builder(size).configure(|number, config| config.node.zone = format!("zone-{number}")).start();
+            cluster.advance(Duration::from_secs(10));
+            cluster.cut(smaller, larger);
+            cluster.advance(Duration::from_secs(300));
+            assert_eq!(live_members(cluster.node(0)).len(), smaller.len());
+
+            for concern in [Concern::Majority, Concern::MajorityOfZones] {
+                let error = confirm_through(&cluster, 0, concern).unwrap_err();
+                assert_eq!(error.silent.len(), larger.len(), "{error}");
+                confirm_through(&cluster, size - 1, concern).unwrap();
+            }
+        }
     }
 }

@@ -113,129 +113,6 @@ fn values_stay_readable_if_one_change_turns_on_the_mirror_and_flips() {
 }
 
 #[test]
-fn a_restart_does_not_pass_a_gate_although_no_node_has_mirrored() {
-    let mut fleet = Fleet::start(MemoryBackend::default(), |_, _| {});
-    fleet.file.write(WITHOUT_MIRROR);
-    fleet.restart(2);
-    assert!(fleet.all_read("old"));
-    assert_eq!(fleet.read(2), Some(1));
-
-    for number in 0..3 {
-        fleet.cluster.leave(number);
-    }
-    fleet.cluster.advance(10 * MINUTE);
-    for number in 0..3 {
-        fleet.cluster.restart(number);
-    }
-    fleet.cluster.advance(MINUTE);
-    assert!(fleet.all_read("old"));
-
-    fleet.flip();
-    assert_eq!(fleet.read(2), Some(1));
-}
-
-#[test]
-fn the_mirror_stays_on_until_the_slowest_node_has_flipped() {
-    let slow_reload = |number, config: &mut Config| {
-        if number == 2 {
-            config.runtime_config.period = 60 * MINUTE;
-        }
-    };
-    let fleet = Fleet::start(MemoryBackend::default(), slow_reload);
-    fleet.file.write(MIRROR);
-    fleet.cluster.node(2).reload();
-    fleet.cluster.advance(2 * MINUTE);
-
-    fleet.file.write(WITHOUT_MIRROR);
-    fleet.cluster.advance(2 * MINUTE);
-    assert_eq!(fleet.cluster.node(0).primary_store(), StoreName::MEMBERLIST);
-    fleet.write(2);
-    fleet.cluster.advance(MINUTE);
-    assert_eq!(fleet.read(2), Some(2));
-
-    fleet.cluster.node(2).reload();
-    fleet.stop_mirroring();
-    assert!(fleet.all_read("memberlist"));
-}
-
-#[test]
-fn a_node_that_restarts_mirrors_until_the_flip_that_also_ends_mirroring() {
-    let mut fleet = Fleet::start(MemoryBackend::default(), |_, config| config.runtime_config.period = 60 * MINUTE);
-    fleet.file.write(MIRROR);
-    fleet.cluster.nodes().for_each(Node::reload);
-    fleet.cluster.advance(2 * MINUTE);
-
-    fleet.file.write(WITHOUT_MIRROR);
-    fleet.restart(2);
-    assert!(fleet.cluster.node(2).migration().unwrap().mirror_enabled);
-
-    fleet.cluster.nodes().for_each(Node::reload);
-    fleet.stop_mirroring();
-    assert!(fleet.all_read("memberlist"));
-}
-
-#[test]
-fn a_flip_back_waits_while_values_differ_until_it_is_overridden() {
-    let old = MemoryBackend::default();
-    let mut fleet = Fleet::start(old.clone(), |_, _| {});
-    fleet.flip();
-    fleet.cluster.advance(MINUTE);
-    assert!(fleet.override_gate(0, "parity").unwrap_err().contains("no flip"));
-
-    // No comparison has seen the loss when the file changes.
-    let keys = fleet.cluster.run(old.list("", Consistency::Leader)).unwrap();
-    let (key, _) = keys.iter().find(|(key, _)| key.contains(PREFIX)).unwrap();
-    fleet.cluster.run(old.delete(key)).unwrap();
-    fleet.file.write(FLIPPED_BACK);
-    fleet.cluster.advance(2 * MINUTE);
-    fleet.restart(2);
-    assert!(fleet.all_read("memberlist"));
-    assert_eq!(fleet.read(2), Some(1));
-    let problem = fleet.blocked_problem().unwrap();
-    assert!(problem.contains("annulus migrate override 'parity=REASON'"), "{problem}");
-
-    assert!(fleet.override_gate(0, "moon").unwrap_err().contains("there is no gate"));
-    assert_eq!(fleet.override_gate(0, "lag").unwrap(), ["parity"]);
-    for number in 0..3 {
-        assert!(fleet.override_gate(number, "parity").unwrap().is_empty());
-    }
-    fleet.cluster.until("all nodes are back", || fleet.all_read("old") && fleet.blocked_problem().is_none());
-}
-
-#[test]
-fn a_failed_store_can_be_left_with_overrides() {
-    let old = MemoryBackend::default();
-    let fleet = Fleet::start(old.clone(), |_, _| {});
-    old.set_available(false);
-    fleet.file.write(FLIPPED);
-    fleet.cluster.advance(2 * MINUTE);
-    assert!(fleet.all_read("old"));
-
-    for number in 0..3 {
-        for gate in fleet.override_gate(number, "parity").unwrap() {
-            fleet.override_gate(number, &gate).unwrap();
-        }
-    }
-    fleet.cluster.until("all nodes have flipped", || fleet.all_read("memberlist"));
-}
-
-#[test]
-fn a_node_without_a_disk_keeps_the_recorded_primary_after_the_section_is_removed() {
-    for pause in [MINUTE, 70 * MINUTE] {
-        let mut fleet = Fleet::start(MemoryBackend::default(), |_, _| {});
-        fleet.flip();
-        fleet.stop_mirroring();
-        fleet.write(2);
-        fleet.file.write("");
-        fleet.cluster.advance(pause);
-
-        fleet.restart(2);
-        assert!(fleet.all_read("memberlist"));
-        assert_eq!(fleet.read(2), Some(2));
-    }
-}
-
-#[test]
 fn a_flip_that_never_happened_is_not_resumed_from_the_disk() {
     let data = tempfile::tempdir().unwrap();
     let root = data.path().to_owned();
@@ -250,27 +127,6 @@ fn a_flip_that_never_happened_is_not_resumed_from_the_disk() {
     fleet.restart(2);
     assert!(fleet.all_read("old"));
     assert_eq!(fleet.read(2), Some(1));
-}
-
-#[test]
-fn a_flip_waits_if_it_would_make_writes_fail_for_lack_of_a_disk() {
-    let start = |durable| {
-        let configure = move |_, config: &mut Config| {
-            config.memberlist.encryption_keys = vec!["MDEyMzQ1Njc4OWFiY2RlZg==".into()];
-            config.memberlist.durable = durable;
-        };
-        Fleet::start_with(MemoryBackend::default(), configure, NodeBuilder::like_production)
-    };
-    let fleet = start(true);
-    fleet.file.write(FLIPPED);
-    fleet.cluster.advance(3 * MINUTE);
-    let problem = fleet.blocked_problem().unwrap();
-    assert!(problem.contains("node.data_dir") && problem.contains("'disks=REASON'"), "{problem}");
-    fleet.write(2);
-
-    let fleet = start(false);
-    fleet.flip();
-    fleet.write(2);
 }
 
 /// A backend with the default `delete_if`.
@@ -304,49 +160,200 @@ async fn a_backend_without_an_atomic_delete_still_conforms() {
     check_backend(WithoutDeleteIf(store.clone()), WithoutDeleteIf(store)).await.unwrap();
 }
 
-#[test]
-fn a_store_without_an_atomic_delete_blocks_the_guided_mirror_and_the_flip() {
-    let guided = |_, config: &mut Config| config.migration.enabled = true;
-    let stage_after_order = |fleet: Fleet| {
-        fleet.cluster.run(fleet.cluster.node(0).guide_strict(GuideOrder::to(Stage::Dual))).unwrap();
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_restart_does_not_pass_a_gate_although_no_node_has_mirrored() {
+        let mut fleet = Fleet::start(MemoryBackend::default(), |_, _| {});
+        fleet.file.write(WITHOUT_MIRROR);
+        fleet.restart(2);
+        assert!(fleet.all_read("old"));
+        assert_eq!(fleet.read(2), Some(1));
+
+        for number in 0..3 {
+            fleet.cluster.leave(number);
+        }
+        fleet.cluster.advance(10 * MINUTE);
+        for number in 0..3 {
+            fleet.cluster.restart(number);
+        }
+        fleet.cluster.advance(MINUTE);
+        assert!(fleet.all_read("old"));
+
+        fleet.flip();
+        assert_eq!(fleet.read(2), Some(1));
+    }
+
+    #[test]
+    fn the_mirror_stays_on_until_the_slowest_node_has_flipped() {
+        let slow_reload = |number, config: &mut Config| {
+            if number == 2 {
+                config.runtime_config.period = 60 * MINUTE;
+            }
+        };
+        let fleet = Fleet::start(MemoryBackend::default(), slow_reload);
+        fleet.file.write(MIRROR);
+        fleet.cluster.node(2).reload();
+        fleet.cluster.advance(2 * MINUTE);
+
+        fleet.file.write(WITHOUT_MIRROR);
+        fleet.cluster.advance(2 * MINUTE);
+        assert_eq!(fleet.cluster.node(0).primary_store(), StoreName::MEMBERLIST);
+        fleet.write(2);
+        fleet.cluster.advance(MINUTE);
+        assert_eq!(fleet.read(2), Some(2));
+
+        fleet.cluster.node(2).reload();
+        fleet.stop_mirroring();
+        assert!(fleet.all_read("memberlist"));
+    }
+
+    #[test]
+    fn a_node_that_restarts_mirrors_until_the_flip_that_also_ends_mirroring() {
+        let mut fleet = Fleet::start(MemoryBackend::default(), |_, config| config.runtime_config.period = 60 * MINUTE);
+        fleet.file.write(MIRROR);
+        fleet.cluster.nodes().for_each(Node::reload);
+        fleet.cluster.advance(2 * MINUTE);
+
+        fleet.file.write(WITHOUT_MIRROR);
+        fleet.restart(2);
+        assert!(fleet.cluster.node(2).migration().unwrap().mirror_enabled);
+
+        fleet.cluster.nodes().for_each(Node::reload);
+        fleet.stop_mirroring();
+        assert!(fleet.all_read("memberlist"));
+    }
+
+    #[test]
+    fn a_flip_back_waits_while_values_differ_until_it_is_overridden() {
+        let old = MemoryBackend::default();
+        let mut fleet = Fleet::start(old.clone(), |_, _| {});
+        fleet.flip();
+        fleet.cluster.advance(MINUTE);
+        assert!(fleet.override_gate(0, "parity").unwrap_err().contains("no flip"));
+
+        // No comparison has seen the loss when the file changes.
+        let keys = fleet.cluster.run(old.list("", Consistency::Leader)).unwrap();
+        let (key, _) = keys.iter().find(|(key, _)| key.contains(PREFIX)).unwrap();
+        fleet.cluster.run(old.delete(key)).unwrap();
+        fleet.file.write(FLIPPED_BACK);
+        fleet.cluster.advance(2 * MINUTE);
+        fleet.restart(2);
+        assert!(fleet.all_read("memberlist"));
+        assert_eq!(fleet.read(2), Some(1));
+        let problem = fleet.blocked_problem().unwrap();
+        assert!(problem.contains("annulus migrate override 'parity=REASON'"), "{problem}");
+
+        assert!(fleet.override_gate(0, "moon").unwrap_err().contains("there is no gate"));
+        assert_eq!(fleet.override_gate(0, "lag").unwrap(), ["parity"]);
+        for number in 0..3 {
+            assert!(fleet.override_gate(number, "parity").unwrap().is_empty());
+        }
+        fleet.cluster.until("all nodes are back", || fleet.all_read("old") && fleet.blocked_problem().is_none());
+    }
+
+    #[test]
+    fn a_failed_store_can_be_left_with_overrides() {
+        let old = MemoryBackend::default();
+        let fleet = Fleet::start(old.clone(), |_, _| {});
+        old.set_available(false);
+        fleet.file.write(FLIPPED);
+        fleet.cluster.advance(2 * MINUTE);
+        assert!(fleet.all_read("old"));
+
+        for number in 0..3 {
+            for gate in fleet.override_gate(number, "parity").unwrap() {
+                fleet.override_gate(number, &gate).unwrap();
+            }
+        }
+        fleet.cluster.until("all nodes have flipped", || fleet.all_read("memberlist"));
+    }
+
+    #[test]
+    fn a_node_without_a_disk_keeps_the_recorded_primary_after_the_section_is_removed() {
+        for pause in [MINUTE, 70 * MINUTE] {
+            let mut fleet = Fleet::start(MemoryBackend::default(), |_, _| {});
+            fleet.flip();
+            fleet.stop_mirroring();
+            fleet.write(2);
+            fleet.file.write("");
+            fleet.cluster.advance(pause);
+
+            fleet.restart(2);
+            assert!(fleet.all_read("memberlist"));
+            assert_eq!(fleet.read(2), Some(2));
+        }
+    }
+
+    #[test]
+    fn a_flip_waits_if_it_would_make_writes_fail_for_lack_of_a_disk() {
+        let start = |durable| {
+            let configure = move |_, config: &mut Config| {
+                config.memberlist.encryption_keys = vec!["MDEyMzQ1Njc4OWFiY2RlZg==".into()];
+                config.memberlist.durable = durable;
+            };
+            Fleet::start_with(MemoryBackend::default(), configure, NodeBuilder::like_production)
+        };
+        let fleet = start(true);
+        fleet.file.write(FLIPPED);
         fleet.cluster.advance(3 * MINUTE);
-        fleet.cluster.node(0).stage()
-    };
-    assert_eq!(stage_after_order(Fleet::start(MemoryBackend::default(), guided)), Some(Stage::Dual));
-    assert_eq!(stage_after_order(Fleet::start(WithoutDeleteIf(MemoryBackend::default()), guided)), Some(Stage::Wired));
+        let problem = fleet.blocked_problem().unwrap();
+        assert!(problem.contains("node.data_dir") && problem.contains("'disks=REASON'"), "{problem}");
+        fleet.write(2);
 
-    let fleet = Fleet::start(WithoutDeleteIf(MemoryBackend::default()), |_, _| {});
-    fleet.file.write(FLIPPED);
-    fleet.cluster.advance(3 * MINUTE);
-    let problem = fleet.blocked_problem().unwrap();
-    assert!(problem.contains("Backend::delete_if") && problem.contains("'deletes=REASON'"), "{problem}");
-
-    // The application's own deletes still work.
-    fleet.cluster.run(fleet.cluster.node(0).kv::<LwwMap<u32>>(PREFIX).delete("a")).unwrap();
-    assert_eq!(fleet.read(1), None);
-}
-
-#[test]
-fn a_flip_that_waits_only_for_parity_compares_at_once_after_the_flip_of_a_peer() {
-    // The gate `deletes` holds each node until it is overridden. With these keys, a postponement lasts five seconds.
-    let fleet = Fleet::start(WithoutDeleteIf(MemoryBackend::default()), |_, _| {});
-    for key in 0..200 {
-        fleet.write_through(0, &key.to_string(), 1);
-    }
-    fleet.file.write(FLIPPED);
-    fleet.cluster.advance(2 * MINUTE);
-    let has_flipped = |number| fleet.cluster.node(number).primary_store() == StoreName::MEMBERLIST;
-
-    fleet.override_gate(0, "deletes").unwrap();
-    fleet.cluster.until("the first node has flipped", || has_flipped(0));
-    for rate in 0..12 {
-        fleet.write_through(1, "a", rate);
-        fleet.cluster.advance(Duration::from_millis(250));
+        let fleet = start(false);
+        fleet.flip();
+        fleet.write(2);
     }
 
-    // The peer's flip has outdated the last comparison. The next one was postponed while another gate was closed.
-    assert_eq!(fleet.override_gate(1, "deletes").unwrap(), ["parity"]);
-    fleet.cluster.advance(Duration::from_secs(2));
-    assert!(has_flipped(1), "{:?}", fleet.cluster.node(1).migration());
-    assert_eq!(fleet.read(1), Some(11));
+    #[test]
+    fn a_store_without_an_atomic_delete_blocks_the_guided_mirror_and_the_flip() {
+        let guided = |_, config: &mut Config| config.migration.enabled = true;
+        let stage_after_order = |fleet: Fleet| {
+            fleet.cluster.run(fleet.cluster.node(0).guide_strict(GuideOrder::to(Stage::Dual))).unwrap();
+            fleet.cluster.advance(3 * MINUTE);
+            fleet.cluster.node(0).stage()
+        };
+        assert_eq!(stage_after_order(Fleet::start(MemoryBackend::default(), guided)), Some(Stage::Dual));
+        assert_eq!(
+            stage_after_order(Fleet::start(WithoutDeleteIf(MemoryBackend::default()), guided)),
+            Some(Stage::Wired)
+        );
+
+        let fleet = Fleet::start(WithoutDeleteIf(MemoryBackend::default()), |_, _| {});
+        fleet.file.write(FLIPPED);
+        fleet.cluster.advance(3 * MINUTE);
+        let problem = fleet.blocked_problem().unwrap();
+        assert!(problem.contains("Backend::delete_if") && problem.contains("'deletes=REASON'"), "{problem}");
+
+        // The application's own deletes still work.
+        fleet.cluster.run(fleet.cluster.node(0).kv::<LwwMap<u32>>(PREFIX).delete("a")).unwrap();
+        assert_eq!(fleet.read(1), None);
+    }
+
+    #[test]
+    fn a_flip_that_waits_only_for_parity_compares_at_once_after_the_flip_of_a_peer() {
+        // The gate `deletes` holds each node until it is overridden. With these keys, a postponement lasts five seconds.
+        let fleet = Fleet::start(WithoutDeleteIf(MemoryBackend::default()), |_, _| {});
+        for key in 0..200 {
+            fleet.write_through(0, &key.to_string(), 1);
+        }
+        fleet.file.write(FLIPPED);
+        fleet.cluster.advance(2 * MINUTE);
+        let has_flipped = |number| fleet.cluster.node(number).primary_store() == StoreName::MEMBERLIST;
+
+        fleet.override_gate(0, "deletes").unwrap();
+        fleet.cluster.until("the first node has flipped", || has_flipped(0));
+        for rate in 0..12 {
+            fleet.write_through(1, "a", rate);
+            fleet.cluster.advance(Duration::from_millis(250));
+        }
+
+        // The peer's flip has outdated the last comparison. The next one was postponed while another gate was closed.
+        assert_eq!(fleet.override_gate(1, "deletes").unwrap(), ["parity"]);
+        fleet.cluster.advance(Duration::from_secs(2));
+        assert!(has_flipped(1), "{:?}", fleet.cluster.node(1).migration());
+        assert_eq!(fleet.read(1), Some(11));
+    }
 }

@@ -144,43 +144,6 @@ fn with_isolated_node(readiness: ReadyWithoutSeeds) -> Cluster {
     cluster
 }
 
-#[test]
-fn a_node_that_is_unready_for_lack_of_seeds_serves_no_values_until_it_has_caught_up() {
-    let cluster = with_isolated_node(ReadyWithoutSeeds::AfterRetries);
-    let values = cluster.node(1).kv::<Map>(PREFIX);
-    let mut watch = values.watch_key("999");
-
-    // The first read begins while the node is still trying its seed.
-    let error = read(&cluster, 1, "999").unwrap_err();
-    assert!(matches!(error, StoreError::Unavailable { .. }) && error.to_string().contains("seeds"), "{error}");
-    assert!(matches!(write(&cluster, 1, "new"), Err(StoreError::Unavailable { .. })));
-    assert!(cluster.run(values.list()).is_err() && cluster.run(values.delete("999")).is_err());
-    for (method, query) in [("GET", ""), ("GET", "?watch=true"), ("PUT", ""), ("DELETE", "")] {
-        assert_eq!(http_status(&cluster, 1, method, query), 503, "{method} {query}");
-    }
-    assert!(cluster.run(async { watch.next().now_or_never() }).is_none());
-
-    cluster.heal();
-    cluster.delay(&[0], &[1], Duration::from_millis(50));
-    let first_result = cluster.run(async {
-        loop {
-            match values.get("999").await {
-                Ok(found) => break found,
-                Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
-            }
-        }
-    });
-    assert!(first_result.is_some());
-    assert!(cluster.run(watch.next()).unwrap().is_some());
-}
-
-#[test]
-fn a_node_that_is_always_ready_serves_values_without_seeds() {
-    let cluster = with_isolated_node(ReadyWithoutSeeds::Always);
-    assert!(read(&cluster, 1, "999").unwrap().is_none());
-    write(&cluster, 1, "new").unwrap();
-}
-
 /// Starts two nodes that have a value in the store `old`, and can migrate it to gossip.
 fn migrating(old: &'static str, is_production: bool, configure: impl Fn(usize, &mut Config) + 'static) -> Cluster {
     let mut builder = Cluster::builder(2);
@@ -249,5 +212,42 @@ mod slow {
             reach(&cluster, Stage::Sealed);
             write(&cluster, 1, "other").unwrap();
         }
+    }
+
+    #[test]
+    fn a_node_that_is_unready_for_lack_of_seeds_serves_no_values_until_it_has_caught_up() {
+        let cluster = with_isolated_node(ReadyWithoutSeeds::AfterRetries);
+        let values = cluster.node(1).kv::<Map>(PREFIX);
+        let mut watch = values.watch_key("999");
+
+        // The first read begins while the node is still trying its seed.
+        let error = read(&cluster, 1, "999").unwrap_err();
+        assert!(matches!(error, StoreError::Unavailable { .. }) && error.to_string().contains("seeds"), "{error}");
+        assert!(matches!(write(&cluster, 1, "new"), Err(StoreError::Unavailable { .. })));
+        assert!(cluster.run(values.list()).is_err() && cluster.run(values.delete("999")).is_err());
+        for (method, query) in [("GET", ""), ("GET", "?watch=true"), ("PUT", ""), ("DELETE", "")] {
+            assert_eq!(http_status(&cluster, 1, method, query), 503, "{method} {query}");
+        }
+        assert!(cluster.run(async { watch.next().now_or_never() }).is_none());
+
+        cluster.heal();
+        cluster.delay(&[0], &[1], Duration::from_millis(50));
+        let first_result = cluster.run(async {
+            loop {
+                match values.get("999").await {
+                    Ok(found) => break found,
+                    Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+                }
+            }
+        });
+        assert!(first_result.is_some());
+        assert!(cluster.run(watch.next()).unwrap().is_some());
+    }
+
+    #[test]
+    fn a_node_that_is_always_ready_serves_values_without_seeds() {
+        let cluster = with_isolated_node(ReadyWithoutSeeds::Always);
+        assert!(read(&cluster, 1, "999").unwrap().is_none());
+        write(&cluster, 1, "new").unwrap();
     }
 }
