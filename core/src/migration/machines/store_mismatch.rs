@@ -34,6 +34,10 @@ pub(crate) struct StoreMismatch {
 struct Sighting {
     since: Instant,
     last: Instant,
+    /// The timestamp of the newest heartbeat.
+    newest: i64,
+    /// When that heartbeat was first seen.
+    renewed: Instant,
     count: usize,
     ids: Vec<Arc<str>>,
 }
@@ -93,13 +97,18 @@ impl StoreMismatch {
         }
         let seen = behind.iter().chain(if mirror { &[][..] } else { &level });
         let ids: Vec<_> = seen.clone().take(MAX_LISTED_KEYS).map(|(id, _)| (*id).clone()).collect();
+        let newest = seen.clone().map(|(_, one)| one.timestamp).max().unwrap_or(i64::MIN);
         let count = seen.count();
-        let since = self.rings.get(key).map_or(now.mono, |sighting| sighting.since);
-        self.rings.insert(key.clone(), Sighting { since, last: now.mono, count, ids });
+        let before = self.rings.get(key);
+        let since = before.map_or(now.mono, |sighting| sighting.since);
+        let renewed = before.filter(|sighting| sighting.newest >= newest).map_or(now.mono, |sighting| sighting.renewed);
+        self.rings.insert(key.clone(), Sighting { since, last: now.mono, newest, renewed, count, ids });
     }
 
-    /// Returns a message for each ring whose mismatch has lasted a heartbeat timeout. That is longer than all nodes
-    /// need to reload a runtime file. Only samples prolong a mismatch, because the secondary may have been switched off.
+    /// Returns a message for each ring in which new heartbeats have kept arriving for a heartbeat timeout. That is
+    /// longer than all nodes need to reload a runtime file. Fresh heartbeats are not enough, because the last ones
+    /// before a seal stay fresh for as long. Only samples prolong a mismatch, because the secondary may have been
+    /// switched off.
     pub(crate) fn problems(&self, shared: &Shared, now: Now) -> impl Iterator<Item = (&Arc<str>, String)> {
         let primary = shared.primary_name();
         let other = shared.other_name();
@@ -107,7 +116,7 @@ impl StoreMismatch {
         let timeout = shared.config.heartbeat_timeout;
         let is_observer = shared.config.observer;
         let lasts = move |sighting: &Sighting| {
-            sighting.last - sighting.since >= timeout && now.mono.saturating_duration_since(sighting.last) < timeout
+            sighting.renewed - sighting.since >= timeout && now.mono.saturating_duration_since(sighting.last) < timeout
         };
         self.rings.iter().filter(move |(_, sighting)| lasts(sighting)).map(move |(key, sighting)| {
             let ids = sighting.ids.iter().map(|id| &**id).collect::<Vec<_>>().join(", ");

@@ -112,6 +112,24 @@ fn stale_own_or_transient_entries_in_the_secondary_raise_no_problem() {
 }
 
 #[test]
+fn the_last_heartbeats_before_a_seal_raise_no_problem_while_they_stay_fresh() {
+    // The peers stop mirroring later than this node, or their clocks are ahead.
+    for (lag, ahead) in [(0, 0), (20, 0), (0, 20), (30, 40)] {
+        let (mut bench, mut stores) = joiner();
+        for second in 0..180 {
+            let age = (second - lag).max(0) - ahead;
+            stores.put(Side::B, RING, &ring(bench.now, &["a", "b"], age));
+            stores.work(&mut bench);
+            bench.wait(secs(1));
+            stores.work(&mut bench);
+            let problems = bench.core.problems(bench.now);
+            let alarm = problems.iter().find(|one| one.code == MigrationFault::FleetOnOtherStore);
+            assert!(alarm.is_none(), "after {second} s, with a lag of {lag} s and clocks {ahead} s ahead: {alarm:?}");
+        }
+    }
+}
+
+#[test]
 fn a_secondary_that_is_switched_off_ends_the_problem() {
     let mut node = joiner();
     let fleet = |now| ring(now, &["a", "b"], 2);
