@@ -106,9 +106,10 @@ impl StoreMismatch {
     }
 
     /// Returns a message for each ring in which new heartbeats have kept arriving for a heartbeat timeout. That is
-    /// longer than all nodes need to reload a runtime file. Fresh heartbeats are not enough, because the last ones
-    /// before a seal stay fresh for as long. Only samples prolong a mismatch, because the secondary may have been
-    /// switched off.
+    /// longer than all nodes need to reload a runtime file.
+    ///
+    /// The timestamps must advance, because the last heartbeats before a seal also count as fresh for a whole timeout.
+    /// The message ends a timeout after the last sample, because the secondary may have been switched off.
     pub(crate) fn problems(&self, shared: &Shared, now: Now) -> impl Iterator<Item = (&Arc<str>, String)> {
         let primary = shared.primary_name();
         let other = shared.other_name();
