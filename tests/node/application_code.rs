@@ -223,10 +223,8 @@ async fn cas_callback_runs_in_the_calling_task_and_may_block_read_or_panic() {
             let node = node.clone();
             let write = tokio::spawn(async move {
                 match untyped {
-                    true => {
-                        node.store().cas("annulus/kv/k", Box::new(|_| panic!("a bug in a callback"))).await.map(drop)
-                    }
-                    false => json_map::values(&node).cas("k", |_| panic!("a bug in a callback")).await.map(drop),
+                    true => node.store().cas("annulus/kv/k", Box::new(|_| panic_in("a callback"))).await.map(drop),
+                    false => json_map::values(&node).cas("k", |_| panic_in("a callback")).await.map(drop),
                 }
             });
             assert!(write.await.unwrap_err().is_panic());

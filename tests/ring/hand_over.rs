@@ -73,26 +73,9 @@ async fn instance_waits_for_hand_over_before_becoming_active_and_before_leaving(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hand_over_panic_or_timeout_is_reported_and_the_instance_becomes_active_if_that_is_allowed() {
-    let mut fleet = Fleet::empty(|_, config| {
-        config.rings[0].replication_factor = 1;
-        config.rings[0].hand_over_timeout = Duration::from_secs(1);
-        config.rings[0].join_without_hand_over = true;
-    });
-    let _first = fleet.add(1).await;
-    let panic = async |_: HandOver| -> io::Result<()> { panic!("on purpose") };
-    let panics = fleet.builder(2).try_hand_over(RING, panic).start().await.unwrap();
-    let hangs =
-        fleet.builder(3).try_hand_over(RING, |_| std::future::pending::<io::Result<()>>()).start().await.unwrap();
-    for (node, cause) in [(&panics, "on purpose"), (&hangs, "raise hand_over_timeout")] {
-        until(&format!("{} serves", node.id()), async || state(node, node.id()) == Some(InstanceState::Active)).await;
-        let mut problems = node.problems();
-        problems.retain(|problem| problem.code.starts_with("hand_over_"));
-        // The call is no longer repeated, so `hand_over_failed` has cleared.
-        let [problem] = &problems[..] else { panic!("{problems:?}") };
-        assert!(problem.code == "hand_over_late" && problem.subject == RING, "{problem:?}");
-        assert!(problem.text.contains(cause), "{problem:?}");
-    }
-    let nobody = fleet.builder(4).try_hand_over("another", panic).start().await.unwrap_err();
-    assert!(nobody.to_string().contains("another"), "{nobody}");
+async fn a_hand_over_for_an_unknown_ring_fails_the_start() {
+    let fleet = Fleet::empty(|_, _| {});
+    let builder = fleet.builder(1).try_hand_over("another", async |_: HandOver| io::Result::Ok(()));
+    let error = builder.start().await.unwrap_err();
+    assert!(error.to_string().contains("another"), "{error}");
 }

@@ -51,9 +51,13 @@ struct Fleet {
 
 impl Fleet {
     fn start() -> Self {
+        Self::of(three_nodes())
+    }
+
+    fn of(nodes: ClusterBuilder) -> Self {
         let service = Arc::<Mutex<Service>>::default();
         let shared = service.clone();
-        let builder = three_nodes().build_with(move |number, node| {
+        let builder = nodes.build_with(move |number, node| {
             let service = shared.clone();
             node.try_hand_over(RING, move |call| {
                 let service = service.clone();
@@ -168,6 +172,21 @@ fn a_join_stays_joining_beyond_the_timeout_until_its_hand_over_succeeds() {
         fleet.service.lock().stalled = None;
         fleet.cluster.complete();
         assert_eq!(fleet.problem(3, "hand_over_late"), None);
+    }
+}
+
+#[test]
+fn a_join_may_be_allowed_to_give_up_a_hand_over_that_panics_or_hangs() {
+    for hangs in [false, true] {
+        let mut fleet = Fleet::of(three_nodes().configure(|_, config| config.rings[0].join_without_hand_over = true));
+        fleet.service.lock().failing = Some(3);
+        fleet.service.lock().panics = true;
+        fleet.service.lock().stalled = hangs.then_some(3);
+        fleet.cluster.add();
+        fleet.cluster.until("it serves", || fleet.state("node-3") == Some(InstanceState::Active));
+        let problem = fleet.problem(3, "hand_over_late").unwrap();
+        assert!(problem.contains(if hangs { "raise hand_over_timeout" } else { "on purpose" }), "{problem}");
+        assert_eq!(fleet.problem(3, "hand_over_failed"), None, "the call is no longer repeated");
     }
 }
 
