@@ -178,6 +178,8 @@ fn name(index: usize) -> String {
 fn config(index: usize, options: &FleetOptions, seed: Option<String>) -> Config {
     let mut config = node_config(&name(index), seed);
     migrate_from_consul(&mut config, &options.consul, options.runtime.display().to_string(), RELOAD);
+    // The placeholders have no nodes, so the gates would hold the flip. dskit has no gates.
+    config.migration.require_parity = false;
     config.rings = vec![RingConfig::named(RING).with(|ring| {
         // The benchmark writes the heartbeats so that it can time them.
         ring.join = false;
