@@ -238,7 +238,7 @@ fn failing_target(fleet: &mut Fleet, _: usize) -> Allowed {
     fleet.delay_links(delay);
     fleet.world.lock().behaviour.unloadable.clone_from(&hot.shards);
     fleet.world.lock().behaviour.loads_on = Some(hot.node);
-    hot.await_move(fleet);
-    fleet.cluster.advance(40 * SECOND);
+    advance_to(fleet, 220 * SECOND);
+    assert!(fleet.world.lock().failed_loads > 0, "no shard moved for load");
     Allowed::default()
 }

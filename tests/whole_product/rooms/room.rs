@@ -40,6 +40,8 @@ pub(super) struct Record {
     /// The posts of the rooms that were shut down, by shard.
     archive: BTreeMap<u32, Vec<u64>>,
     pub(super) failed_calls: Vec<String>,
+    /// The number of loads that have failed because of [`Behaviour::unloadable`].
+    pub(super) failed_loads: usize,
     pub(super) violations: Vec<String>,
     pub(super) behaviour: Behaviour,
     /// The time until which each node is occupied with [`Do::Work`].
@@ -179,6 +181,7 @@ impl Room {
     pub(super) async fn load(world: World, node: Node, number: usize, shard: OwnedShard) -> Result<Self, String> {
         let mut room = Self { world, number, shard, posts: Vec::new(), unbilled: Vec::new() };
         if room.is_unloadable() {
+            room.world.lock().failed_loads += 1;
             return Err("on request".to_owned());
         }
         let saved = room.take_state();
