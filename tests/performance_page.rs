@@ -144,7 +144,7 @@ fn the_script_applies_a_section_completely_or_not_at_all() {
 
     // A benchmark that fails must not leave the output of an earlier run to be applied.
     fs::write(top.join("a.md"), &complete).unwrap();
-    symlink("/bin/false", top.join("bin/a-0123")).unwrap();
+    symlink("/bin/false", top.join("bin/a")).unwrap();
     assert!(!script(top, &["--executables", "bin", "--results", ".", "a"]).status.success());
     assert!(!script(top, &["--apply", "--results", "."]).status.success());
     assert_figure("1 ns");
