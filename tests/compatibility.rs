@@ -4,7 +4,6 @@
 //! backups in `cli/tests/command/backup.rs`. The library's interface is checked by compiling `tests/releases/programs`.
 
 mod backends;
-mod checklist;
 mod confirmations;
 mod data;
 mod disks;
@@ -12,8 +11,11 @@ mod doubts;
 mod durable_fleet;
 mod frames;
 mod keyless;
+mod map_repair;
 mod markers;
 mod names;
 mod raw_values;
 mod rosters;
+mod rows;
 mod transfers;
+mod upgrade;

@@ -1,7 +1,7 @@
 //! Replicated rows, through the public API.
 
 mod faults;
-mod fleet;
+pub(crate) mod fleet;
 mod founding;
 mod leaving;
 mod losses;

@@ -6,7 +6,9 @@
 
 mod kubernetes;
 mod lease_moves;
+mod partitions;
 mod plans;
+mod queued_deletes;
 mod root;
 
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Checks the messages that only Annulus nodes exchange: actor messages, shard states, compact gossip and metadata.
+//! Checks the messages that only Annulus nodes exchange: actor messages, shard states, compact gossip, process
+//! tags and metadata.
 //!
 //! Each fact is a sample's name and bytes. Every sample must decode from the bytes that it encodes to, so unchanged
 //! bytes show that the release and the current code understand each other.
@@ -20,10 +21,10 @@ use annulus_core::sharding::frame::{
 };
 use annulus_core::sharding::transfer::{Manifest, Position, Query, Receipt};
 use annulus_core::swim::{Durable, Mirroring, RemovalWindow, Trailer};
-use annulus_core::wire::ProcessTag;
 use annulus_core::wire::compact::{
     Announcement, Beat, Compact, CompactMessage, CrashMessage, Outbound, Process, Symbol, update_id,
 };
+use annulus_core::wire::{ProcessTag, tagged_packet, tagged_request};
 use annulus_testkit::checks::releases::{Facts, assert_samples_unchanged, recording, released};
 use bytes::{Buf as _, Bytes};
 use serde::de::DeserializeOwned;
@@ -50,6 +51,7 @@ fn released_frames_of_actor_messages_keep_their_bytes() {
     let failure = |kind| Frame::Failure(ID, kind, b"reason");
     let samples = [
         ("hello", Frame::Hello(ID, b"label")),
+        ("keyed-hello", Frame::KeyedHello(ID, b"label", b"handshake")),
         ("ask", request(Verb::ASK)),
         ("tell", request(Verb::TELL)),
         ("nested-reply", Frame::Reply(RequestId { depth: 2, number: 9 }.encode(), payload)),
@@ -85,12 +87,24 @@ fn released_frames_of_actor_messages_keep_their_bytes() {
     assert_samples_unchanged("actor-frames", &facts);
 }
 
+fn tag() -> Option<ProcessTag> {
+    ProcessTag::in_header(b"\xf4\x00\x81\x02\x03\x04")
+}
+
+#[test]
+fn released_process_tags_keep_their_bytes() {
+    let packet = tagged_packet(Bytes::from_static(b"packet"), tag());
+    let request = tagged_request(Bytes::from_static(b"request"), tag());
+    assert_eq!(ProcessTag::in_header(&request), tag());
+    let facts = [format!("packet {}", hex::encode(packet)), format!("request {}", hex::encode(request))];
+    assert_samples_unchanged("process-tags", &facts.into());
+}
+
 #[test]
 fn released_compact_messages_keep_their_bytes() {
     let beats = || [0, -3, 400].map(|offset| Beat { digest: ID, timestamp: 1_700_000_000 + offset }).to_vec();
     let pairs = || Bytes::from_static(b"pairs");
-    let tag = ProcessTag::in_header(b"\xf4\x00\x81\x02\x03\x04");
-    let process = || Process { name: "node-2".into(), incarnation: 0x0102_0304, tag };
+    let process = || Process { name: "node-2".into(), incarnation: 0x0102_0304, tag: tag() };
     let samples = [
         ("beats", CompactMessage::Beats(beats())),
         ("request", CompactMessage::Request(vec![ID, 1])),
@@ -105,6 +119,7 @@ fn released_compact_messages_keep_their_bytes() {
         ("announce", CompactMessage::Announce(vec![Announcement { id: update_id(b"update"), size: 0x0a0b_0c0d }])),
         ("fetch", CompactMessage::Fetch(vec![ID, 1])),
         ("updates", CompactMessage::Updates(vec![pairs(), pairs()])),
+        ("reconcile", CompactMessage::Reconcile(Bytes::from_static(b"step"))),
         ("watch", CompactMessage::Crash(CrashMessage::Watch)),
         ("check-port", CompactMessage::Crash(CrashMessage::CheckPort { seq_no: 0x0a0b_0c0d, process: process() })),
         ("port-checked", CompactMessage::Crash(CrashMessage::PortChecked { seq_no: 0x0a0b_0c0d, is_refused: true })),
@@ -133,6 +148,7 @@ fn released_metadata_keeps_its_bytes() {
     let member = || Trailer { own_types: true, ..Trailer::default() };
     let samples = [
         ("api", Trailer { api: Some(":8080".to_owned()), ..member() }),
+        ("tag", Trailer { tag: tag(), ..member() }),
         ("compact", Trailer { compact: true, ..member() }),
         ("pages", Trailer { pages: true, ..member() }),
         ("observer", Trailer { observer: true, ..member() }),

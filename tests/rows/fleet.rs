@@ -15,15 +15,15 @@ use annulus::{NodeBuilder, RingHandle};
 use annulus_testkit::rows::{MemoryDisk, TestRow};
 use futures_util::StreamExt as _;
 
-pub(super) const NAME: &str = "profiles";
-pub(super) const TENANT: &str = "shop";
-pub(super) const SECOND: Duration = Duration::from_secs(1);
-pub(super) const CLEAN: [&str; 0] = [];
+pub(crate) const NAME: &str = "profiles";
+pub(crate) const TENANT: &str = "shop";
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const CLEAN: [&str; 0] = [];
 
 type Start = Result<Replicated<TestRow>, InstanceActorError>;
 
-pub(super) struct Fleet {
-    pub(super) cluster: Cluster,
+pub(crate) struct Fleet {
+    pub(crate) cluster: Cluster,
     slots: Rc<RefCell<BTreeMap<usize, Slot>>>,
 }
 
@@ -36,52 +36,52 @@ struct Slot {
 }
 
 /// Returns a cluster in gossip, and one in a central store.
-pub(super) fn both_stores(nodes: usize) -> [ClusterBuilder; 2] {
+pub(crate) fn both_stores(nodes: usize) -> [ClusterBuilder; 2] {
     [Cluster::builder(nodes), central(nodes)]
 }
 
-pub(super) fn central(nodes: usize) -> ClusterBuilder {
+pub(crate) fn central(nodes: usize) -> ClusterBuilder {
     Cluster::builder(nodes).backend("central", MemoryBackend::default())
 }
 
 /// Takes a cluster out of development mode.
-pub(super) fn in_production(builder: ClusterBuilder) -> ClusterBuilder {
+pub(crate) fn in_production(builder: ClusterBuilder) -> ClusterBuilder {
     let builder = builder.build_with(|_, node| node.like_production());
     builder.configure(|_, config| config.memberlist.encryption_keys = vec![Secret::new("AAECAwQFBgcICQoLDA0ODw==")])
 }
 
 /// Puts the nodes into three zones in turn.
-pub(super) fn in_zones(builder: ClusterBuilder) -> ClusterBuilder {
+pub(crate) fn in_zones(builder: ClusterBuilder) -> ClusterBuilder {
     builder.configure(|number, config| {
         config.node.zone = format!("zone-{}", number % 3);
         config.rings[0].zone_awareness_enabled = true;
     })
 }
 
-pub(super) fn with_gateway(builder: ClusterBuilder, gateway: usize) -> ClusterBuilder {
+pub(crate) fn with_gateway(builder: ClusterBuilder, gateway: usize) -> ClusterBuilder {
     builder.configure(move |number, config| config.rings[0].join = number != gateway)
 }
 
 #[track_caller]
-pub(super) fn assert_contains(text: impl Display, part: &str) {
+pub(crate) fn assert_contains(text: impl Display, part: &str) {
     assert!(text.to_string().contains(part), "{part:?} is not in: {text}");
 }
 
 #[track_caller]
-pub(super) fn assert_fails<T: Debug>(result: Result<T, RowsError>, kind: RowsErrorKind, part: &str) {
+pub(crate) fn assert_fails<T: Debug>(result: Result<T, RowsError>, kind: RowsErrorKind, part: &str) {
     let error = result.unwrap_err();
     assert_eq!(error.kind(), kind, "{error}");
     assert_contains(error, part);
 }
 
-pub(super) fn sorted(mut rows: Vec<TestRow>) -> Vec<TestRow> {
+pub(crate) fn sorted(mut rows: Vec<TestRow>) -> Vec<TestRow> {
     rows.sort_by_key(TestRow::key);
     rows
 }
 
 impl Fleet {
     /// Starts the nodes. Those that join the ring have a disk, and the others are gateways.
-    pub(super) fn start(builder: ClusterBuilder) -> Self {
+    pub(crate) fn start(builder: ClusterBuilder) -> Self {
         let slots: Rc<RefCell<BTreeMap<usize, Slot>>> = Rc::default();
         let configured = slots.clone();
         let built = slots.clone();
@@ -115,7 +115,7 @@ impl Fleet {
     }
 
     /// Starts a fleet that founds itself, and gives it [`Fleet::data`].
-    pub(super) fn filled(builder: ClusterBuilder) -> Self {
+    pub(crate) fn filled(builder: ClusterBuilder) -> Self {
         let fleet = Self::start(builder);
         fleet.settle();
         fleet.put(0, &Self::data()).unwrap();
@@ -124,67 +124,67 @@ impl Fleet {
     }
 
     /// Returns some rows, in the order of their keys.
-    pub(super) fn data() -> Vec<TestRow> {
+    pub(crate) fn data() -> Vec<TestRow> {
         sorted(TestRow::many(40))
     }
 
     /// Waits for the start of a node's rows.
-    pub(super) fn outcome(&self, number: usize) -> Start {
+    pub(crate) fn outcome(&self, number: usize) -> Start {
         let start = || self.slots.borrow()[&number].start.clone();
         self.cluster.until("the rows have started", || start().is_some());
         start().unwrap()
     }
 
-    pub(super) fn rows(&self, number: usize) -> Replicated<TestRow> {
+    pub(crate) fn rows(&self, number: usize) -> Replicated<TestRow> {
         self.outcome(number).unwrap()
     }
 
-    pub(super) fn ring(&self, number: usize) -> RingHandle {
+    pub(crate) fn ring(&self, number: usize) -> RingHandle {
         self.cluster.node(number).ring(RING).unwrap()
     }
 
-    pub(super) fn disk(&self, number: usize) -> MemoryDisk {
+    pub(crate) fn disk(&self, number: usize) -> MemoryDisk {
         self.slots.borrow_mut().entry(number).or_default().disk.clone()
     }
 
     /// Sets the disk of a node's next start.
-    pub(super) fn attach(&self, number: usize, disk: MemoryDisk) {
+    pub(crate) fn attach(&self, number: usize, disk: MemoryDisk) {
         self.slots.borrow_mut().entry(number).or_default().disk = disk;
     }
 
     /// Kills a node, and starts it with another disk.
-    pub(super) fn replace_disk(&mut self, number: usize, disk: MemoryDisk) {
+    pub(crate) fn replace_disk(&mut self, number: usize, disk: MemoryDisk) {
         self.cluster.kill(number);
         self.attach(number, disk);
         self.cluster.restart(number);
     }
 
-    pub(super) fn put(&self, number: usize, rows: &[TestRow]) -> Result<(), RowsError> {
+    pub(crate) fn put(&self, number: usize, rows: &[TestRow]) -> Result<(), RowsError> {
         self.cluster.run(self.rows(number).tenant(TENANT).put(rows))
     }
 
-    pub(super) fn get(&self, number: usize, name: &str) -> Result<Option<TestRow>, RowsError> {
+    pub(crate) fn get(&self, number: usize, name: &str) -> Result<Option<TestRow>, RowsError> {
         self.cluster.run(self.rows(number).tenant(TENANT).get(RowKey::new(name)))
     }
 
-    pub(super) fn scan(&self, number: usize) -> Vec<Result<TestRow, RowsError>> {
+    pub(crate) fn scan(&self, number: usize) -> Vec<Result<TestRow, RowsError>> {
         self.cluster.run(self.rows(number).tenant(TENANT).scan().collect())
     }
 
-    pub(super) fn all(&self, number: usize) -> Vec<TestRow> {
+    pub(crate) fn all(&self, number: usize) -> Vec<TestRow> {
         self.scan(number).into_iter().map(Result::unwrap).collect()
     }
 
-    pub(super) fn status(&self, number: usize) -> RowsStatus {
+    pub(crate) fn status(&self, number: usize) -> RowsStatus {
         self.cluster.run(self.rows(number).status())
     }
 
-    pub(super) fn members(&self, number: usize) -> Vec<String> {
+    pub(crate) fn members(&self, number: usize) -> Vec<String> {
         self.status(number).members.into_iter().map(|member| member.id).collect()
     }
 
     /// Returns the state of an instance in the ring of the node `seen_by`.
-    pub(super) fn state(&self, seen_by: usize, id: &str) -> Option<InstanceState> {
+    pub(crate) fn state(&self, seen_by: usize, id: &str) -> Option<InstanceState> {
         self.ring(seen_by).snapshot().instance(id).map(|instance| instance.state)
     }
 
@@ -194,7 +194,7 @@ impl Fleet {
 
     /// Waits for a status on one node, and returns it.
     #[track_caller]
-    pub(super) fn wait_for(&self, number: usize, condition: impl Fn(&RowsStatus) -> bool) -> RowsStatus {
+    pub(crate) fn wait_for(&self, number: usize, condition: impl Fn(&RowsStatus) -> bool) -> RowsStatus {
         let end = self.cluster.elapsed() + 120 * SECOND;
         loop {
             let status = self.status(number);
@@ -207,7 +207,7 @@ impl Fleet {
 
     /// Waits until every running node is ready, and finds the rows healthy and at rest.
     #[track_caller]
-    pub(super) fn settle(&self) {
+    pub(crate) fn settle(&self) {
         for number in self.running() {
             self.wait_for(number, |status| status.not_ready.is_none());
         }
@@ -218,12 +218,12 @@ impl Fleet {
     }
 
     /// Returns the number of running nodes whose disks have exactly this version.
-    pub(super) fn copies(&self, row: &TestRow) -> usize {
+    pub(crate) fn copies(&self, row: &TestRow) -> usize {
         let has_row = |number: &usize| self.disk(*number).row(TENANT, &row.key()).as_ref() == Some(row);
         self.running().into_iter().filter(has_row).count()
     }
 
-    pub(super) fn wait_for_copies(&self, rows: &[TestRow]) {
+    pub(crate) fn wait_for_copies(&self, rows: &[TestRow]) {
         self.cluster.until("every row has three copies", || rows.iter().all(|row| self.copies(row) == 3));
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that routes and commands still return the statuses and JSON fields of every release.
 //!
-//! One fleet goes through a migration, and each response is reduced to the paths and types of its fields. Fields that
-//! this scenario does not produce are covered by the Serde attributes in `tests/compatibility/api.rs`.
+//! One fleet goes through a migration, and each response is reduced to the paths and types of its fields. `rows.rs`
+//! checks the fields of replicated rows in the same way.
 
 use std::time::Duration;
 

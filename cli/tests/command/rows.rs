@@ -8,10 +8,13 @@ use annulus::http::types::{RowSets, RowsHealth, RowsProgress};
 use annulus::rows::Replicated;
 use annulus::stores::memory::Memory;
 use annulus::{Config, Node};
+use annulus_testkit::checks::releases::{Facts, assert_compatible};
 use annulus_testkit::child_process::clean_command;
 use annulus_testkit::rows::{MemoryDisk, TestRow};
 use annulus_testkit::{PortLease, wait_until};
 use tokio::task::{LocalSet, spawn_blocking};
+
+use super::json_fields::note;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -57,6 +60,31 @@ async fn expect(url: &str, arguments: &str, code: i32, parts: &[&str]) -> String
     };
     assert!(wait_until(DEADLINE, fits).await, "{arguments}: {last:?}");
     last.1
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn released_json_fields_of_rows_are_returned() {
+    assert_compatible("rows", &LocalSet::new().run_until(fields_of_a_founding()).await);
+}
+
+async fn fields_of_a_founding() -> Facts {
+    let memory = Memory::new();
+    let (first, url) = start("a", &memory, true).await;
+    let nodes = [first, start("b", &memory, true).await.0, start("c", &memory, true).await.0];
+    let mut facts = Facts::new();
+    for command in ["rows found ingester profiles", "rows status"] {
+        let output = expect(&url, &format!("{command} --output json"), 0, &[]).await;
+        note(&mut facts, &format!("annulus {command} -> $"), &serde_json::from_str(&output).unwrap());
+    }
+    let http = annulus_testkit::http_client().build().unwrap();
+    for path in ["/api/v1/rows", "/api/v1/rings/ingester/rows/profiles"] {
+        let response = http.get(format!("{url}{path}")).send().await.unwrap().error_for_status().unwrap();
+        note(&mut facts, &format!("GET {path} -> $"), &response.json().await.unwrap());
+    }
+    for node in nodes {
+        node.stop().await;
+    }
+    facts
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,6 +9,7 @@ fn snippet_1() {
             let config = Config::builder("ingester-1") // a unique instance id
                 .address("10.0.0.5:9095") // your service's address, which lookups return
                 .join_members(["10.0.0.6:7946"]) // the gossip address of another node (a seed)
+                .encryption_key(std::env::var("GOSSIP_KEY")?) // the same on all nodes, from `annulus keygen`
                 .ring("ingester")
                 .build()?;
             let node = Node::builder(config).start().await?;

@@ -2,20 +2,17 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::time::Duration;
 
-use crate::ingester::actor::{ACTOR, Ingester};
 use crate::ingester::http;
-use crate::ingester::replication::{Ingesters, RING, prepare, ring_config};
+use crate::ingester::import::import_log;
+use crate::ingester::line::Line;
+use crate::ingester::replication;
+use crate::ingester::store::Store;
 use actix_web::{App, HttpServer, web};
-use annulus::instances::InstanceActors;
-use annulus::{Config, Node};
+use annulus::Config;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::{Parser, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
-
-/// Three times the default `hand_over_timeout`.
-const LOOKBACK: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 enum Role {
@@ -58,6 +55,9 @@ struct Arguments {
     /// The directory in which each process has a folder.
     #[arg(long, default_value = "ingester-data")]
     data: PathBuf,
+    /// The ingester's file comes from a backup or another ingester. It keeps its lines, and joins as a new disk.
+    #[arg(long)]
+    restored: bool,
 }
 
 impl Arguments {
@@ -66,7 +66,8 @@ impl Arguments {
     }
 
     fn node_config(&self) -> Result<Config> {
-        let mut loader = Config::loader().set(format!("node.id={}", self.id));
+        // Beyond loopback, the gossip key comes from ANNULUS__MEMBERLIST__ENCRYPTION_KEYS.
+        let mut loader = Config::loader().environment().set(format!("node.id={}", self.id));
         if let Some(file) = &self.config {
             loader = loader.file(file);
         }
@@ -80,14 +81,16 @@ impl Arguments {
         config.memberlist.bind_addr = vec![self.http.ip()];
         config.memberlist.bind_port = self.gossip;
         config.memberlist.join_members.clone_from(&self.join);
-
-        let mut ring = ring_config(self.role == Role::Ingester);
-        if ring.join {
-            // A ring in gossip is gone after a stop of all processes. The file then gives the ingester its keys again.
-            ring.tokens_file_path = self.folder().join("tokens").display().to_string();
-        }
-        config.rings = vec![ring];
         Ok(config)
+    }
+
+    async fn open_store(&self) -> Result<Store<Line>> {
+        let store = Store::open(&self.folder().join("lines.redb"))?;
+        import_log(&self.folder().join("log"), &store).await.context("cannot import the file `log`")?;
+        if self.restored {
+            store.remove_record().await?;
+        }
+        Ok(store)
     }
 }
 
@@ -99,25 +102,22 @@ async fn main() -> Result<()> {
     let listener = TcpListener::bind(arguments.http).context("cannot listen for HTTP")?;
     std::fs::create_dir_all(arguments.folder()).context("cannot create the data directory")?;
 
-    // An ingester joins the ring once its actor has started.
-    let node = prepare(Node::builder(arguments.node_config()?)).start().await?;
-    let ring = node.ring(RING).context("the ring is not configured")?;
-    let actors = match arguments.role {
-        Role::Ingester => Ingester::builder(node.id(), &ring, arguments.folder().join("log")).start().await?,
-        Role::Distributor | Role::Querier => InstanceActors::builder(&ring, ACTOR).start_gateway()?,
+    let store = match arguments.role {
+        Role::Ingester => Some(arguments.open_store().await?),
+        Role::Distributor | Role::Querier => None,
     };
-    let ingesters = web::Data::new(Ingesters { ring, actors, lookback: LOOKBACK });
+    let service = web::Data::new(replication::start(arguments.node_config()?, store).await?);
+    let node = service.node.clone();
 
-    // Serve the role's routes, and the node's status pages.
+    // Serve the role's routes, and the node's pages and API for the command `annulus`.
     let routes = match arguments.role {
         Role::Ingester => http::ingester,
         Role::Distributor => http::distributor,
         Role::Querier => http::querier,
     };
-    let status = node.clone();
     let app = move || {
-        let pages = web::scope("/annulus").service(annulus::http::actix::scope(&status));
-        App::new().app_data(ingesters.clone()).configure(routes).service(pages)
+        let pages = web::scope("/annulus").service(annulus::http::actix::scope(&service.node));
+        App::new().app_data(service.clone()).configure(routes).service(pages)
     };
     let server = HttpServer::new(app).disable_signals().shutdown_timeout(1).listen(listener)?.run();
     let server_handle = server.handle();
@@ -126,7 +126,7 @@ async fn main() -> Result<()> {
         node.announce_api(format!("http://{}/annulus", arguments.http)).await?;
     }
 
-    // On SIGTERM or Ctrl-C, run the hand-over. The exit code shows whether it has succeeded.
+    // Stop on SIGTERM or Ctrl-C. The exit code 0 means that the disk may be deleted, except after `DELETE /removal`.
     let stop = async {
         tokio::select! {
             _ = sigterm.recv() => {}

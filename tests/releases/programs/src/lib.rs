@@ -1,4 +1,4 @@
-//! The examples and snippets of commit 917f6245, copied by `scripts/freeze-programs`.
+//! The examples and snippets of commit 7eafa05f, copied by `scripts/freeze-programs`.
 //!
 //! Change them only by applying an upgrade step of the changelog.
 
@@ -21,6 +21,7 @@ mod events;
 mod host_metrics;
 mod ingester;
 mod ingester_main;
+mod ingester_store;
 mod kubernetes_readme_md;
 mod migrate;
 mod multi_node;
@@ -36,6 +37,7 @@ mod src_instances_rs;
 mod src_lib_rs;
 mod src_node_rs;
 mod src_routing_rs;
+mod src_rows_rs;
 mod src_testing_actix_web_md;
 mod src_testing_rs;
 mod traces;

@@ -35,6 +35,11 @@ impl Mergeable for Peaks {
     fn content(&self) -> Vec<String> {
         self.0.keys().cloned().collect()
     }
+
+    /// Optional. It lets gossip repair a large value by sending only the entries that differ.
+    fn part(&self, zones: &[&str]) -> Option<Self> {
+        Some(Self(zones.iter().filter_map(|zone| Some((zone.to_string(), *self.0.get(*zone)?))).collect()))
+    }
 }
 
 #[tokio::main(flavor = "current_thread")]

@@ -253,7 +253,7 @@ impl Fleet {
             "node: {{ id: {id}, zone: {zone}, address: \"127.0.0.1:{http}\", data_dir: {data_dir} }}\n\
              memberlist:\n  bind_addr: [127.0.0.1]\n  bind_port: {gossip}\n  join_members: {join:?}\n\
              \x20 cluster_label: demo\n  gossip_interval: 100ms\n  probe_interval: {probe}\n  probe_timeout: {timeout}\n\
-             \x20 suspicion_mult: 3\n  leave_timeout: 5s\n  durable: {durable}\n\
+             \x20 suspicion_mult: 3\n  leave_timeout: 5s\n\
              kv:\n  root: {root}\n{store}{server}\n\
              rings:\n  - name: {RING}\n    key: ring\n    replication_factor: 3\n    zone_awareness_enabled: true\n\
              \x20   num_tokens: 128\n    heartbeat_period: {beat}\n    heartbeat_timeout: {beat_timeout}\n\
@@ -273,7 +273,6 @@ impl Fleet {
             // A JSON string is valid YAML, and escapes the backslashes of a Windows path.
             runtime = serde_json::Value::from(slot.runtime_file.to_string_lossy()),
             data_dir = serde_json::Value::from(self.directory.path().join(&slot.id).to_string_lossy()),
-            durable = cfg!(feature = "durable") && wiring != Wiring::Old,
             reload = millis(t.reload),
             guided = self.guided && wiring == Wiring::Both,
             teardown = wiring == Wiring::Gossip { teardown: true },

@@ -1,5 +1,5 @@
-//! A fleet of the last release without a key or a label follows the changelog's checklist under load, and then turns on
-//! encryption. Ports are fixed, because the test has a network namespace of its own.
+//! A service with a gossip key, values on disk and sharded actors is upgraded from the last release and rolled back,
+//! under load. Ports are fixed, because the test has a network namespace of its own.
 
 #![cfg(target_os = "linux")]
 
@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use annulus::Config;
 use annulus_testkit::child_process::{ChildGuard, clean_command};
 use annulus_testkit::network::{BRIDGE, ROLE, copy_of_test, with_bridge};
 use tempfile::TempDir;
@@ -23,8 +22,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const NODES: u16 = 3;
 const WORDS: usize = 200;
 
-const CHECKLIST: &str = "cluster_label: '', gossip_verify_incoming: false, durable: true";
-const KEY: &str = "encryption_keys: ['MDEyMzQ1Njc4OWFiY2RlZg=='], durable: true";
+const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
 
 #[derive(Clone, Copy, Debug)]
 enum Release {
@@ -39,14 +37,14 @@ struct Fleet {
 }
 
 impl Fleet {
-    /// Writes a node's configuration, with further settings of `memberlist`.
-    fn configure(&self, number: u16, settings: &str) -> PathBuf {
+    /// Writes a node's configuration.
+    fn configure(&self, number: u16) -> PathBuf {
         let disk = self.directory.path().join(format!("n{number}"));
         let config = format!(
             "node: {{ id: n{number}, address: '{BRIDGE}:900{number}', data_dir: '{}' }}\n\
              rings: [{{ name: servers, min_ready_duration: 0s }}]\n\
              memberlist: {{ bind_addr: [{BRIDGE}], bind_port: 700{number}, \
-             join_members: ['{BRIDGE}:7000', '{BRIDGE}:7001'], {settings} }}\n",
+             join_members: ['{BRIDGE}:7000', '{BRIDGE}:7001'], encryption_keys: ['{KEY}'] }}\n",
             disk.display()
         );
         let file = disk.with_extension("yaml");
@@ -54,24 +52,24 @@ impl Fleet {
         file
     }
 
-    fn start(&mut self, number: u16, release: Release, settings: &str) {
+    fn start(&mut self, number: u16, release: Release) {
         let mut command = match release {
             Release::Last => clean_command(self.last_release.to_str().unwrap()),
             // Without namespaces, the copy stays in this network.
             Release::This => copy_of_test("--", "service"),
         };
-        command.env("SERVICE_CONFIG", self.configure(number, settings));
+        command.env("SERVICE_CONFIG", self.configure(number));
         self.processes.insert(number, command.spawn().unwrap().into());
     }
 
     /// Restarts one node at a time.
-    fn roll(&mut self, release: Release, settings: &str) {
-        println!("rolling to {release:?} with {settings}");
+    fn roll(&mut self, release: Release) {
+        println!("rolling to {release:?}");
         for number in 0..NODES {
             let mut process = self.processes.remove(&number).unwrap();
             process.signal("INT");
             assert_eq!(process.wait_for_exit(120 * SECOND), Some(0));
-            self.start(number, release, settings);
+            self.start(number, release);
             until_all_are_ready();
         }
     }
@@ -138,22 +136,16 @@ impl Ledger {
     }
 }
 
-fn follow_checklist(fleet: &mut Fleet) {
-    fleet.roll(Release::Last, CHECKLIST);
+fn upgrade_and_roll_back(fleet: &mut Fleet) {
     for release in [Release::This, Release::Last, Release::This] {
-        fleet.roll(release, CHECKLIST);
+        fleet.roll(release);
     }
-
-    let accepts_plaintext = format!("{KEY}, cluster_label: '', gossip_verify_incoming: false");
-    fleet.roll(Release::This, &format!("{accepts_plaintext}, gossip_verify_outgoing: false"));
-    fleet.roll(Release::This, &accepts_plaintext);
-    fleet.roll(Release::This, KEY);
 }
 
-/// `ANNULUS_SERVICE_BEFORE` is `checklist/service.rs`, compiled against the last release.
+/// `ANNULUS_SERVICE_BEFORE` is `upgrade/service.rs`, compiled against the last release.
 #[test]
 #[ignore = "scripts/soak upgrade"]
-fn a_fleet_without_key_or_label_follows_the_checklist_and_loses_nothing() {
+fn a_service_with_a_key_keeps_its_values_and_states_through_an_upgrade_and_a_rollback() {
     if std::env::var(ROLE).as_deref() == Ok("service") {
         return service::main().unwrap();
     }
@@ -162,15 +154,13 @@ fn a_fleet_without_key_or_label_follows_the_checklist_and_loses_nothing() {
     };
     with_bridge(|| {
         let mut fleet = Fleet { last_release, directory: tempfile::tempdir().unwrap(), processes: BTreeMap::new() };
-        let unprepared = Config::load(fleet.configure(0, "")).map(|config| annulus::Node::check(&config).problems);
-        assert!(format!("{unprepared:?}").contains("cluster_label"), "{unprepared:?}");
-        (0..NODES).for_each(|number| fleet.start(number, Release::Last, ""));
+        (0..NODES).for_each(|number| fleet.start(number, Release::Last));
         until_all_are_ready();
 
         let is_over = AtomicBool::new(false);
         let mut ledger = scope(|scope| {
             let load = scope.spawn(|| Ledger::of_load(&is_over));
-            let rolled = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| follow_checklist(&mut fleet)));
+            let rolled = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| upgrade_and_roll_back(&mut fleet)));
             is_over.store(true, Ordering::Relaxed);
             rolled.unwrap();
             load.join().unwrap()
@@ -180,6 +170,6 @@ fn a_fleet_without_key_or_label_follows_the_checklist_and_loses_nothing() {
         (0..WORDS).for_each(|word| ledger.count(0, word).unwrap());
         until_all("keys", |keys| ledger.keys.is_subset(&keys.split(' ').map(str::to_owned).collect()));
         let calls: u64 = ledger.counts.values().sum();
-        println!("SOAK checklist: {} values and {calls} counts acknowledged, none lost", ledger.keys.len());
+        println!("SOAK upgrade: {} values and {calls} counts acknowledged, none lost", ledger.keys.len());
     });
 }
