@@ -249,7 +249,7 @@ async fn new_fleets_get_different_labels_and_running_fleets_keep_theirs() {
     };
 
     // The API server validates more than the Kubernetes types do, including updates of the last release's objects.
-    let script = r#"git archive --prefix=released/ 917f6245:deploy/kubernetes | tar -x -C "$0""#;
+    let script = r#"git archive --prefix=released/ 7eafa05f:deploy/kubernetes | tar -x -C "$0""#;
     assert!(kubernetes.command("sh").args(["-c", script]).arg(kubernetes.file("")).status().unwrap().success());
     kubernetes.kubectl(&["apply", "--server-side", "-k", kubernetes.file("released/base").to_str().unwrap()]);
     for folder in kit.keys() {
