@@ -251,8 +251,8 @@ section! {
         /// Let annulus migrate coordinate a migration of all nodes. Its decisions override the runtime file. Must be
         /// the same on every node. Needs kv.store multi, and starts gossip with any stores.
         pub enabled: bool,
-        /// A flip or rollback by the runtime file waits until its gates (safety checks) are open. With false, nodes
-        /// switch at once, as dskit does, which can hide or lose values.
+        /// Each step of a migration by the runtime file waits until its gates (safety checks) are open. With false,
+        /// nodes switch at once, as dskit does, which can hide or lose values.
         pub require_parity: bool = true,
         /// A guided flip waits until no instance has joined, left or changed for this long. Higher values delay the
         /// flip. Lower values risk flipping during a rollout. 0s disables the wait.

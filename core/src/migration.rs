@@ -55,6 +55,7 @@
 //! - Of two plain changes that did not overlap, the later one wins in both stores, whichever primaries their nodes had.
 //!   [`order`] has the rules and their conditions.
 //! - No operation hangs because of a flip.
+//! - A node whose gates are open flips without a new comparison, whatever other nodes' flips or the old store do.
 
 mod core;
 pub(crate) mod gates;

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use actix::{
@@ -24,6 +24,9 @@ use crate::config::runtime::{
     CACHE_FILE, CacheError, MultiKvConfig, Poll, RuntimeConfig, RuntimeLoader, load_last_good, save_last_good,
 };
 use crate::env::Env;
+
+/// How long a new configuration waits to be saved. A flip or rollback must not wait for a disk that hangs.
+const SAVE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The current state of the runtime configuration.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
@@ -74,8 +77,8 @@ pub(crate) struct ConfigShared {
     pub(crate) custom: Vec<StoreName>,
     /// Directory in which the last good configuration is saved for the next start.
     pub(crate) cache: Option<PathBuf>,
-    /// Whether the last good configuration still has to be saved. Every poll retries the save.
-    pub(crate) unsaved: AtomicBool,
+    /// The hash of the saved configuration, or empty. It is locked during a save.
+    pub(crate) saved: Mutex<String>,
     /// Sequence number of polls. Incremented under the loader's lock.
     pub(crate) readings: AtomicU64,
 }
@@ -229,6 +232,7 @@ impl CachedConfig {
 /// if the node is shutting down.
 async fn poll_files(shared: Arc<ConfigShared>) -> Option<PollResult> {
     let env = shared.env.clone();
+    let saver = shared.cache.is_some().then(|| shared.clone());
     let reading = env.spawn_blocking(move || {
         let mut loader = shared.loader.lock();
         let poll = loader.poll();
@@ -237,25 +241,32 @@ async fn poll_files(shared: Arc<ConfigShared>) -> Option<PollResult> {
         let cached_config = cache
             .filter(|_| matches!(poll, Poll::Failed(_)))
             .and_then(|directory| CachedConfig::load(directory, &shared.custom));
-        // Save before the new configuration takes effect. If the save fails, the stale cache file is moved aside before
-        // the node acts on the new settings.
-        if matches!(poll, Poll::Changed(_)) || shared.unsaved.load(Ordering::Relaxed) {
-            save(&shared, loader.last_good());
-        }
         let number = shared.readings.fetch_add(1, Ordering::Relaxed) + 1;
         let good = loader.last_good().cloned();
         let misnamed = loader.misnamed_warning();
         PollResult { number, poll, good, hash: loader.hash(), cached_config, misnamed }
     });
-    reading.await.ok()
+    let reading = reading.await.ok()?;
+    // Save before the new configuration takes effect. If the save fails, the stale cache file is moved aside.
+    if let Some(shared) = saver {
+        let _ = tokio::time::timeout(SAVE_TIMEOUT, env.spawn_blocking(move || save(&shared))).await;
+    }
+    Some(reading)
 }
 
-/// Saves the last good configuration for the next start. A failed save is retried on every poll.
-fn save(shared: &ConfigShared, good: Option<&RuntimeConfig>) {
-    let (Some(directory), Some(config)) = (&shared.cache, good) else { return };
+/// Saves the last good configuration for the next start. A later poll makes up for a save that failed, or that found
+/// another one still running.
+fn save(shared: &ConfigShared) {
+    let Some(mut saved_hash) = shared.saved.try_lock_for(SAVE_TIMEOUT) else { return };
+    let loader = shared.loader.lock();
+    let hash = loader.hash();
+    let unsaved = loader.last_good().filter(|_| hash != *saved_hash).cloned();
+    drop(loader);
+
+    let (Some(directory), Some(config)) = (&shared.cache, unsaved) else { return };
     let file = directory.join(CACHE_FILE).display().to_string();
-    let saved = save_last_good(directory, config, &shared.custom);
-    shared.unsaved.store(saved.is_err(), Ordering::Relaxed);
+    let saved = save_last_good(directory, &config, &shared.custom);
+    *saved_hash = if saved.is_ok() { hash } else { String::new() };
     match saved {
         Ok(()) => shared.events.clear(ProblemCode::NotSaved, &file),
         Err(error) => shared.events.raise(

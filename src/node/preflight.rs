@@ -103,7 +103,7 @@ impl Preflight {
     /// the gate `others` unknown. Nodes whose settings differ close `agreement`. The results of observers count only if
     /// all of `nodes` are observers.
     ///
-    /// The command and a guided flip also compare the stores once more. To do the same, call [`Node::parity`] on one
+    /// The command also compares the stores once more. To do the same, call [`Node::parity`] on one
     /// node before you collect the results.
     #[must_use]
     pub fn verdict(nodes: &[&Self], overrides: &[&str]) -> FlipVerdict {

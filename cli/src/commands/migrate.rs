@@ -133,10 +133,10 @@ pub(crate) enum MigrateCommand {
         #[arg(value_name = "NODE")]
         id: String,
     },
-    /// Let a flip or rollback that the runtime file requests pass closed gates. This can hide or lose data.
+    /// Let a step that the runtime file requests pass closed gates. This can hide or lose data.
     ///
     /// The problem `flip_blocked` names the gates. Name every waiting node with --node. The override ends with that
-    /// flip. Exits with 1 if a node fails, has no waiting flip, or still waits for other gates.
+    /// step. Exits with 1 if a node fails, has no waiting step, or still waits for other gates.
     ///
     /// The steps of a guided migration have the flag --override instead.
     #[command(after_help = "Example:\n  annulus migrate override 'parity=Consul is gone' --token-file admin.token")]

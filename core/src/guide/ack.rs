@@ -161,7 +161,9 @@ impl Ack {
         let held = |transition: Option<Transition>| {
             transition.map(|way| closed(status, extra_blockers, way)).unwrap_or_default()
         };
-        let no_way_back = |stage| stage == Stage::Flipped && !held(Some(Transition::Rollback)).is_empty();
+        // A comparison that is still due only delays a rollback.
+        let no_way_back =
+            |stage| stage == Stage::Flipped && held(Some(Transition::Rollback)).values().any(|why| !why.is_unknown());
         // Report blockers before a migration starts, so that the operator can plan it.
         let first_step = ack.stage.toward(Stage::Clean).and_then(|next| Transition::between(ack.stage, next));
         let Some(persisted) = follower.persisted() else {

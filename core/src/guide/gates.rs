@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::epoch::{Epoch, Stage};
 use crate::cold::CollectMap as _;
 use crate::kv::StoreName;
-use crate::migration::gates::{ROLLBACK, Transition, rollback_blockers};
-use crate::migration::{MigrationStatus, Objection, Rollback, RuntimeMulti};
+use crate::migration::gates::{ROLLBACK, Transition, rollback_objection};
+use crate::migration::{MigrationStatus, Objection, RuntimeMulti};
 
 impl Transition {
     /// Returns `None` if the transition has no gates.
@@ -56,22 +56,26 @@ pub(super) fn closed(
     transition: Transition,
 ) -> BTreeMap<String, Objection> {
     if transition == Transition::Rollback {
-        return no_way_back(status).map(|objection| (ROLLBACK.to_owned(), objection)).into_iter().collect_map();
+        return rollback_objection(status).map(|objection| (ROLLBACK.to_owned(), objection)).into_iter().collect_map();
     }
 
+    // Canaries cannot return to an old store that has failed, and the other nodes should leave it too.
+    let is_excused =
+        |why: &Objection| transition == Transition::Soak && status.secondary_fails && awaits_secondary(why);
     let of_stores = status.gates.iter().filter_map(|gate| Some((&*gate.name, gate.objection.as_ref()?)));
+    let of_stores = of_stores.filter(|(_, why)| !is_excused(why));
     let all = of_stores.chain(extra_blockers.iter().map(|(gate, objection)| (*gate, objection)));
     let closed = all.filter(|(gate, _)| transition.waits_for(gate));
     closed.map(|(gate, objection)| (gate.to_owned(), objection.clone())).collect_map()
 }
 
-/// Evaluates the `rollback` gate. The gates decide, because `Stale` includes an old store that is only unverified, and
-/// a node whose configuration lists the new store first reports `Safe` for the wrong store.
-fn no_way_back(status: &MigrationStatus) -> Option<Objection> {
-    let age_ms = match status.rollback {
-        Rollback::Stale { age_ms } => Some(age_ms),
-        Rollback::Safe | Rollback::Impossible => None,
-    };
-    let is_blocked = status.rollback == Rollback::Impossible || rollback_blockers(&status.gates).next().is_some();
-    is_blocked.then_some(Objection::NoWayBack { age_ms })
+/// Returns whether an outage of the secondary causes this objection by itself.
+const fn awaits_secondary(objection: &Objection) -> bool {
+    matches!(
+        objection,
+        Objection::BackfillRuns { .. }
+            | Objection::OutboxWaits { .. }
+            | Objection::MirrorLags { .. }
+            | Objection::NotCompared { .. }
+    )
 }

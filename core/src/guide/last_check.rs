@@ -1,4 +1,4 @@
-//! The leader's comparison of both stores just before a flip, a seal, or the abort of a migration that has flipped.
+//! The leader's comparison of both stores just before a seal, or the abort of a migration that has flipped.
 //!
 //! A node that is killed loses the changes that it had not mirrored yet. They then exist in one store only, and no
 //! other node knows of them, so only a comparison of all keys can find them.
@@ -8,17 +8,15 @@ use std::collections::BTreeMap;
 use super::chain::Chain;
 use super::epoch::{Epoch, Stage, Step};
 use super::summary::summarize;
-use crate::migration::gates::{LEFTOVERS, PARITY};
-use crate::migration::{Blocker, Gate, GateState, ParityReport};
+use crate::migration::gates::LEFTOVERS;
+use crate::migration::{Blocker, GateState, ParityReport};
 
-/// A step that needs a comparison first.
+/// A step that needs a comparison first, which decides the gate `leftovers`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LastCheck {
-    /// The `parity` gate must still be open after the comparison.
-    Flip,
-    /// The comparison decides the `leftovers` gate.
+    /// The seal.
     Seal,
-    /// Like `Seal`.
+    /// The last step of an abort.
     Abort,
 }
 
@@ -26,13 +24,12 @@ impl LastCheck {
     /// Returns the check for passing through the stages in `way`, after the decisions in `chain`.
     #[must_use]
     pub fn of(chain: &Chain, way: &[Stage], overrides: &BTreeMap<String, String>) -> Option<Self> {
-        let (check, gate) = match way {
-            [Stage::Shadow, Stage::Flipped, ..] => (Self::Flip, PARITY),
-            [Stage::Flipped, Stage::Sealed, ..] => (Self::Seal, LEFTOVERS),
-            [stage, .., Stage::Wired] if *stage == Stage::Flipped || has_flipped(chain) => (Self::Abort, LEFTOVERS),
+        let check = match way {
+            [Stage::Flipped, Stage::Sealed, ..] => Self::Seal,
+            [stage, .., Stage::Wired] if *stage == Stage::Flipped || has_flipped(chain) => Self::Abort,
             _ => return None,
         };
-        (!overrides.contains_key(gate)).then_some(check)
+        (!overrides.contains_key(LEFTOVERS)).then_some(check)
     }
 
     /// Returns the check that must precede `next`, the decision after the latest in `chain`.
@@ -41,13 +38,9 @@ impl LastCheck {
         Self::of(chain, &[latest.stage, *stage], &next.overrides)
     }
 
-    /// Returns the blocker that follows from a node's comparison and from its `gates` after that comparison.
+    /// Returns the blocker that follows from a node's comparison.
     #[must_use]
-    pub fn blocker(self, compared: Result<&ParityReport, &str>, gates: &[Gate]) -> Option<Blocker> {
-        if self == Self::Flip {
-            let gate = gates.iter().find(|gate| !gate.open && gate.name == PARITY)?;
-            return Some(Blocker::of_fleet(PARITY, gate.state(), gate.reason.clone()));
-        }
+    pub fn blocker(compared: Result<&ParityReport, &str>) -> Option<Blocker> {
         let (state, reason) = match compared {
             Ok(report) if report.unreadable.count > 0 => {
                 (GateState::Closed, format!("{} cannot be read", summarize(&report.unreadable.ids)))
@@ -77,17 +70,15 @@ impl LastCheck {
         Some(Blocker::of_fleet(LEFTOVERS, state, reason))
     }
 
-    /// Returns the decision to issue after the comparison: `next`, or one to stay in the current stage. A blocked flip
-    /// keeps waiting instead, because the difference may be under repair.
-    pub(super) fn decide(self, next: Epoch, blocker: Option<Blocker>) -> Option<Epoch> {
-        let Some(Blocker { gate, reason, .. }) = blocker else { return Some(next) };
+    /// Returns the decision to issue after the comparison: `next`, or one to stay in the current stage.
+    pub(super) fn decide(self, next: Epoch, compared: Result<&ParityReport, &str>) -> Epoch {
+        let Some(Blocker { gate, reason, .. }) = Self::blocker(compared) else { return next };
         let (outcome, verb) = match self {
-            Self::Flip => return None,
             Self::Seal => ("sealed", "seal"),
             Self::Abort => ("aborted", "abort"),
         };
         let reason = format!("not {outcome}: {gate}: {reason}; use --override {gate}=REASON to {verb} anyway");
-        Some(Epoch { step: Step::Rest, goal: next.stage, releases: false, reason, ..next })
+        Epoch { step: Step::Rest, goal: next.stage, releases: false, reason, ..next }
     }
 }
 

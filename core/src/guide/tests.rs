@@ -46,6 +46,7 @@ fn status_at(stage: Stage) -> MigrationStatus {
         waiting_for_runtime: false,
         gates: Vec::new(),
         rollback: Rollback::Safe,
+        unequal_values: None,
         ..MultiCore::new(crate::migration::tests::scenarios::config(), now).status(now)
     }
 }

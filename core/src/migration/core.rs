@@ -1,6 +1,7 @@
 //! The multi store's main state machine. It owns the smaller ones, routes inputs to them and runs them in order.
 
 mod listings;
+mod mirroring;
 mod queries;
 mod reconfigure;
 mod startup;
@@ -139,7 +140,7 @@ impl MultiCore {
             shared.check_in_use(key);
         }
         core.repair.restart(shared, now);
-        core.sweep.restart(shared, false, now);
+        core.sweep.restart(shared, now);
         for intent in std::mem::take(&mut shared.durable.intents).values() {
             ops::outcome_unknown(shared, intent, now);
         }
@@ -220,6 +221,7 @@ impl MultiCore {
             self.evidence.clear();
             if retains && self.shared.durable.mirror {
                 self.repair.stop(&mut self.shared, now);
+                self.repair.stores_changed(now);
                 self.sweep.confirm(&self.shared, now);
             }
         }
@@ -294,7 +296,7 @@ impl MultiCore {
             }
             Input::Unmirrored { store, keys } => self.record_unmirrored(store, keys),
             Input::LacksAtomicDelete(side) => shared.lacks_atomic_delete[side.index()] = true,
-            Input::Disks(objection) => shared.disk_objection = objection,
+            Input::Disks(objections) => shared.disks = objections,
             Input::Arrival(arrival) => self.arrival = arrival,
             Input::Shutdown { drain } => self.shutdown(now, drain),
         }
@@ -366,7 +368,7 @@ impl MultiCore {
             self.inspect_stores(now);
         }
         self.step_flip(now);
-        self.step_mirror_end(now);
+        self.step_mirror_change(now);
         let may_inspect = self.may_inspect();
         if may_inspect {
             self.inspect_stores(now);
@@ -444,7 +446,9 @@ impl MultiCore {
                         self.backfill.swept(findings);
                     }
                 }
-                Signal::CompareNow => {
+                // The backfill after a flip finds nothing to copy if the stores were equal.
+                Signal::Backfilled if self.sweep.has_found_equal() => self.parity.compare_now(now),
+                Signal::CompareNow | Signal::Backfilled => {
                     self.sweep.hurry(shared, now);
                     self.parity.compare_now(now);
                     self.after_crash.check_now(now);
@@ -490,7 +494,7 @@ impl MultiCore {
             Some(Job::Heartbeats(_)) if result.is_err() => self.update_foreign(now),
             None | Some(Job::Heartbeats(_) | Job::StoreMismatch(_)) => {}
             Some(Job::Restore(job)) => self.restore.on_result(shared, now, job, result),
-            Some(Job::Flip(_)) => self.flip.on_result(result),
+            Some(Job::Flip(job)) => self.flip.on_result(shared, &job, result, now),
             Some(Job::Removals(job)) => self.removals.on_result(shared, now, job, result),
             Some(Job::Unconfirmed(key)) => unconfirmed::on_result(shared, &key, &result, now),
             Some(Job::Backfill(job)) => {

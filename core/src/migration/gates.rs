@@ -59,13 +59,52 @@ impl Facts<'_> {
         match self.shared.durable.primary {
             Side::A => {
                 gates.retain(|gate| gate.objection.as_ref().is_some_and(require_parity_waits));
-                let has_values = self.sweep.findings().is_some_and(|findings| findings.has_values);
-                let lacks_disk = self.shared.disk_objection.clone().filter(|_| has_values);
-                gates.extend(lacks_disk.map(|objection| Gate::new(DISKS, Err(objection))));
+                gates.extend(self.shared.disks.flip.clone().map(|objection| Gate::new(DISKS, Err(objection))));
                 gates
             }
             Side::B => self.file_rollback_blockers(gates, now),
         }
+    }
+
+    /// Returns the gate that keeps the runtime file from turning the mirror on, or from sealing.
+    ///
+    /// A starting node must mirror like its peers, so it does not wait if they have begun.
+    pub(crate) fn mirror_change_blocker(&self, now: Now) -> Option<Gate> {
+        let durable = &self.shared.durable;
+        let gate = match durable.primary {
+            Side::A if !durable.mirror && !durable.record.known.is_current(now) => {
+                Gate::new(DELETES, Err(self.deletes_objection()?))
+            }
+            Side::B if durable.mirror => Gate::new(DISKS, Err(self.shared.disks.seal.clone()?)),
+            Side::A | Side::B => return None,
+        };
+        self.shared.checks_gates().then_some(gate)
+    }
+
+    /// Returns whether a running node has yet to pass its gates to `side`. They open only while every node mirrors, so
+    /// an earlier end of mirroring would leave that node on an abandoned store.
+    pub(crate) fn flips_need_mirror(&self, side: Side, now: Now) -> bool {
+        let durable = &self.shared.durable;
+        let is_gated = self.shared.checks_gates() && durable.mirror && !durable.waiting;
+        is_gated && (durable.primary != side || self.has_running_reader(side.other(), now))
+    }
+
+    /// Returns the gate for which a change of the mirror setting waits, if it waits for nothing else.
+    pub(crate) fn held_mirror_change(&self, now: Now) -> Option<Gate> {
+        let durable = &self.shared.durable;
+        let is_due = durable.is_mirror_changing && !self.flips_need_mirror(durable.heads_for(), now);
+        is_due.then(|| self.mirror_change_blocker(now))?
+    }
+
+    /// Returns the `parity` gate's objection if application values differ, or may differ by now.
+    pub(crate) fn values_objection(&self, now: Now) -> Option<Objection> {
+        self.sweep.objection(self.shared, || self.circumstances(now), now)
+    }
+
+    /// Returns whether the secondary is unreachable, or too slow for this node's requests.
+    pub(super) fn secondary_fails(&self) -> bool {
+        let side = self.shared.other();
+        self.sweep.cannot_read(side) || self.shared.durable.outbox[side.index()].has_outage()
     }
 
     /// Returns the objection of the `deletes` gate, which exists only while it is closed.
@@ -111,7 +150,7 @@ fn observer_gate(Facts { shared, .. }: &Facts<'_>, _: Now) -> Option<Gate> {
 
 fn parity_gate(facts: &Facts<'_>, now: Now) -> Option<Gate> {
     let Facts { shared, sweep, .. } = facts;
-    let gate = facts.parity.gate(shared, sweep, sweep.objection(shared, || facts.circumstances(now), now), now);
+    let gate = facts.parity.gate(shared, sweep, facts.values_objection(now), now);
     let mut overruling = facts.restore.parity_objection(shared).or_else(|| shared.durable.absences.objection(shared));
     if shared.durable.primary == Side::B {
         overruling = facts.hidden_loss(overruling.as_ref().or(gate.objection.as_ref())).or(overruling);

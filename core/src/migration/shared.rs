@@ -24,9 +24,9 @@ use self::requests::batch::{Batch, Batches};
 use self::requests::job::Requester;
 use super::model::config::MultiConfig;
 use super::model::config::side::Side;
+use super::model::data_loss::DiskObjections;
 use super::model::event::MigrationEvent;
 use super::model::message::Output;
-use super::model::objection::Objection;
 use super::model::queued::Deletion;
 use super::model::record::Permit;
 use super::model::view::{Phase, View};
@@ -48,8 +48,7 @@ pub(crate) struct Shared {
     pub(super) unstorable: [BTreeMap<Arc<str>, String>; 2],
     /// For each side, whether it refuses every conditional delete.
     pub(super) lacks_atomic_delete: [bool; 2],
-    /// The objection of the gate `disks` to a flip of values.
-    pub(super) disk_objection: Option<Objection>,
+    pub(super) disks: DiskObjections,
     /// The actions for the actor, in order.
     pub(super) effects: VecDeque<Output>,
     /// The new primary, while a flip is copying the known values to it. Values seen in the meantime are sent there too.
@@ -83,6 +82,8 @@ pub(super) enum Signal {
     RetrySkipped,
     /// A store was brought up to date. Compare the stores now.
     CompareNow,
+    /// A backfill of all keys has ended.
+    Backfilled,
     /// Values were skipped as too large. Check their sizes again soon.
     CheckSizesSoon,
     /// The backfill needs permission to copy entries of an application value.
@@ -105,7 +106,7 @@ impl Shared {
             batches: Batches::default(),
             unstorable: Default::default(),
             lacks_atomic_delete: [false; 2],
-            disk_objection: None,
+            disks: DiskObjections::default(),
             effects: VecDeque::new(),
             carry_over_to: None,
             restoring: false,
@@ -132,6 +133,11 @@ impl Shared {
     /// Returns whether this node, and every other one that it knows from the record, reads `store`.
     pub(super) fn fleet_reads(&self, store: StoreName) -> bool {
         self.primary_name() == store && self.durable.record.known.all_read(store)
+    }
+
+    /// Returns whether the steps of the runtime file wait for this node's gates.
+    pub(super) const fn checks_gates(&self) -> bool {
+        self.config.require_parity && !self.guided
     }
 
     /// Returns the secondary's side.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::guide::{Coordinator, RingGates, RingObservation, Stage};
-use annulus_core::migration::data_loss::DiskCheck;
 use annulus_core::migration::gate_table::READY;
 use annulus_core::migration::{Objection, Side};
 use annulus_core::ring::Snapshot;
@@ -54,21 +53,12 @@ pub(super) fn closed_gates(
 
 /// Evaluates the gate `disks`.
 pub(super) fn disk_objection(shared: &GuideShared, state: &Coordinator) -> Option<Objection> {
-    if !shared.needs_disks || !shared.gossip.contents.has_values() {
-        return None;
+    let mirror = &shared.mirror;
+    match state.target() {
+        Some((_, epoch)) => mirror.disk_objection(epoch.from, epoch.to, epoch.stage >= Stage::Flipped),
+        None => {
+            let has_flipped = mirror.view.load().primary == Side::B;
+            mirror.disk_objection(mirror.config.primary, mirror.config.secondary, has_flipped)
+        }
     }
-    let members = shared.members.load();
-    let mut check = DiskCheck {
-        members: &members.list,
-        from: shared.mirror.config.name(Side::A),
-        to: shared.mirror.config.name(Side::B),
-        has_flipped: shared.mirror.view.load().primary == Side::B,
-        is_development: shared.is_development,
-    };
-    if let Some((_, epoch)) = state.target() {
-        check.from = epoch.from;
-        check.to = epoch.to;
-        check.has_flipped = epoch.stage >= Stage::Flipped;
-    }
-    check.objection()
 }

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::guide::{Chain, EpochId, NotStarted, Order, Proposal};
+use annulus_core::guide::{Chain, EpochId, NotStarted, Order, Proposal, Stage};
 use annulus_core::kv::{CasAction, StoreError, Value};
 
 use super::announce;
@@ -18,13 +18,14 @@ use crate::actors::supervision::ask::ask_once;
 const MAX_ACK_POLLS: u32 = 20;
 const ACK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Replaces `STORE_TIMEOUT` in a rollback, for requests that the new store may never answer.
-const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Replaces `STORE_TIMEOUT` in a flip or rollback, for requests that the abandoned store may never answer.
+const ABANDONED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sets the fleet's goal and makes this node the leader. Returns the decision chain including the new decision.
 pub(super) async fn begin(shared: Arc<GuideShared>, SetGoal(order): SetGoal) -> Result<Chain, String> {
     let _turn = shared.turn.lock().await;
-    shared.merge_stored_decisions(if order.back { ROLLBACK_TIMEOUT } else { STORE_TIMEOUT }).await;
+    let changes_primary = order.back || order.goal == Stage::Flipped;
+    shared.merge_stored_decisions(if changes_primary { ABANDONED_TIMEOUT } else { STORE_TIMEOUT }).await;
     let mut fleet = shared.fleet().await;
     let GuideOrder { goal, back, reason, canary, soak_ms, overrides, releases, check_only, if_stage, if_goal } = order;
     let soak_ms = soak_ms.unwrap_or(GuideOrder::SOAK_MS);
@@ -65,9 +66,7 @@ pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
         let fleet = shared.fleet().await;
         shared.state.lock().confirm_lead().ok().filter(|(current, _)| *current == id)?;
         proposal = shared.state.lock().step((&id, &latest), &fleet, shared.env.instant())?;
-        let compared = compared.as_deref().map_err(String::as_str);
-        let status = shared.mirror.status.load_full();
-        proposal = proposal.compared(compared, &status.gates)?;
+        proposal = proposal.compared(compared.as_deref().map_err(String::as_str));
     }
     match issue(&shared, proposal).await {
         Ok(chain) => Some(chain),
@@ -103,7 +102,7 @@ async fn compare(shared: &GuideShared, id: &EpochId) -> Option<ParityResult> {
 }
 
 /// Writes a decision to the first server and to gossip, or only to gossip while that server is unreachable. If a
-/// rollback leaves that server and the write fails in any way, the old store takes its place.
+/// flip or rollback leaves that server and the write fails in any way, the other store takes its place.
 async fn issue(shared: &Arc<GuideShared>, proposal: Proposal) -> Result<Chain, String> {
     let now = shared.env.now();
     let abandoned = proposal.abandoned_store();
@@ -119,17 +118,17 @@ async fn issue(shared: &Arc<GuideShared>, proposal: Proposal) -> Result<Chain, S
     };
     let server = &shared.servers[0];
     let is_abandoned = abandoned == Some(server.name());
-    let limit = if is_abandoned { ROLLBACK_TIMEOUT } else { STORE_TIMEOUT };
+    let limit = if is_abandoned { ABANDONED_TIMEOUT } else { STORE_TIMEOUT };
     let late = StoreError::timeout(server.name(), limit);
     match tokio::time::timeout(limit, server.cas(&shared.key, Box::new(write))).await.unwrap_or(Err(late)) {
         Ok(_) => {}
         Err(StoreError::Aborted(reason)) => return Err(reason),
         Err(error) if is_abandoned => {
             tracing::warn!(target: "annulus::migration", %error,
-                "the new store did not record the migration decision; continuing without it");
-            if let Some(old) = shared.servers.get(1) {
+                "the store that the fleet is leaving did not record the migration decision; continuing without it");
+            if let Some(other) = shared.servers.get(1) {
                 let chain = shared.value_of(decision.chain().clone());
-                let _ = tokio::time::timeout(STORE_TIMEOUT, old.join(&shared.key, chain)).await;
+                let _ = tokio::time::timeout(STORE_TIMEOUT, other.join(&shared.key, chain)).await;
             }
         }
         Err(error) if error.is_outage() => {

@@ -38,9 +38,6 @@ pub(crate) struct GuideShared {
     /// Holds the decisions too, and the acknowledgements.
     pub(crate) gossip_store: SharedStore,
     pub(crate) gossip: Arc<GossipShared>,
-    /// The value of `memberlist.durable`.
-    pub(crate) needs_disks: bool,
-    pub(crate) is_development: bool,
     /// The node's rings, which start after the guide.
     pub(crate) rings: OnceLock<Vec<GatedRing>>,
     /// Interval between beacons during a guided migration.

@@ -278,10 +278,10 @@ problem_codes! {
         alert: "AnnulusPhasesDisagree",
     }
     FlipBlocked = "flip_blocked" {
-        explanation: "The runtime file has named another primary store for a heartbeat timeout, but a \
-            [gate](reference/gates.md) is not open. The node keeps reading its current primary, and flips once the \
-            gates open.",
-        remedy: "Fix the reported cause, or name the current primary in the runtime file again. To flip anyway, run \
+        explanation: "The runtime file has named another primary store for a heartbeat timeout, or has turned the \
+            mirror on or off, but a [gate](reference/gates.md) is not open. The node keeps its current settings, and \
+            takes the step once the gates open.",
+        remedy: "Fix the reported cause, or undo the change of the runtime file. To take the step anyway, run \
             `annulus migrate override GATE=REASON` with a `--node` for each waiting node.",
     }
     FlippedNodeMissing = "flipped_node_missing" {

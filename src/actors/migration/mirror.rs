@@ -28,7 +28,7 @@ use annulus_core::migration::procedures::operation::{
 };
 use annulus_core::migration::procedures::task;
 use annulus_core::migration::{
-    Input, MigrationEvent, MultiConfig, MultiCore, OpId, OpOutcome, Output, Side, Task, TaskId,
+    Input, MigrationEvent, MultiConfig, MultiCore, OpId, OpOutcome, Output, RuntimeMulti, Side, Task, TaskId,
 };
 use tokio::sync::oneshot;
 
@@ -123,6 +123,12 @@ impl Mirror {
         self.update_restoring_peers();
         self.core.handle(self.shared.env.now(), input);
         self.pump(ctx);
+    }
+
+    /// Applies runtime settings. A step may pass its gates at once, so their evidence must be current.
+    fn load_runtime(&mut self, runtime: RuntimeMulti, ctx: &mut Context<Self>) {
+        self.update_members(ctx);
+        self.input(Input::RuntimeLoaded(runtime), ctx);
     }
 
     fn pump(&mut self, ctx: &mut Context<Self>) {
@@ -404,7 +410,7 @@ impl Handler<RuntimeReloaded> for Mirror {
     fn handle(&mut self, _: RuntimeReloaded, ctx: &mut Self::Context) {
         let runtime = self.shared.runtime.load().multi_settings();
         if let Some(runtime) = runtime {
-            self.input(Input::RuntimeLoaded(runtime), ctx);
+            self.load_runtime(runtime, ctx);
         }
     }
 }
@@ -423,7 +429,7 @@ impl Handler<GuidedSettings> for Mirror {
     fn handle(&mut self, GuidedSettings(settings): GuidedSettings, ctx: &mut Self::Context) {
         self.core.set_guided(settings.guided);
         self.core.set_retired(settings.retired);
-        self.input(Input::RuntimeLoaded(settings.runtime), ctx);
+        self.load_runtime(settings.runtime, ctx);
     }
 }
 

@@ -78,7 +78,8 @@ pub(super) fn start_mirror(
         tombstone_ttl: config.memberlist.left_ingesters_timeout,
         require_parity: config.migration.require_parity,
         observer: config.node.observer,
-        needs_disk: config.memberlist.durable && !config.is_development() && !config.node.observer,
+        needs_disk: config.memberlist.durable && !config.node.observer,
+        is_development: config.is_development(),
         teardown: config.migration.teardown,
         rings: config.rings.iter().map(|ring| (config.kv.full_key(&ring.key), options(ring))).collect_map(),
         heartbeat_timeout,
@@ -142,8 +143,6 @@ pub(super) fn start_guide(
         servers,
         gossip_store: gossip.client.clone(),
         gossip: gossip.store.clone(),
-        needs_disks: config.memberlist.durable,
-        is_development: config.is_development(),
         rings: OnceLock::new(),
         beacon_interval: config
             .rings

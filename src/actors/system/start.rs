@@ -411,7 +411,7 @@ fn start_config_watcher(
         followers,
         custom: config.kv.custom_stores(),
         cache: (!config.node.data_dir.is_empty()).then(|| PathBuf::from(&config.node.data_dir)),
-        unsaved: AtomicBool::new(false),
+        saved: Mutex::default(),
         content_hash: Mutex::default(),
         readings: AtomicU64::new(0),
     });

@@ -8,7 +8,7 @@ pub(in crate::http) mod order;
 use annulus_core::guide::Stage;
 use annulus_core::kv::StoreName;
 use annulus_core::migration::Phase;
-use annulus_core::migration::gate_table::{PARITY, RESPONSE, blocks_flip, rollback_blockers};
+use annulus_core::migration::gate_table::{PARITY, RESPONSE, blocks_flip, rollback_objection};
 use annulus_core::migration::retirement::Retirement;
 use maud::{Markup, html};
 
@@ -381,7 +381,7 @@ fn rollback_status(status: &MigrationStatus, is_guided: bool) -> Markup {
                     @if is_guided { "run " code { "annulus migrate rollback" } "." }
                     @else { "set it as the primary in the runtime file." }
                 },
-                Rollback::Stale { .. } if rollback_blockers(&status.gates).next().is_none() => {
+                Rollback::Stale { .. } if rollback_objection(status).is_none_or(|why| why.is_unknown()) => {
                     strong { "▲ Not verified: " } (status.secondary)
                     " is not known to lack data, so you can roll back. Any differences are reported afterwards."
                 },

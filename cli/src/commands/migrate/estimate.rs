@@ -58,11 +58,12 @@ impl Estimate {
         let work = |stage: &Stage| match stage {
             Stage::Wired => compare,
             Stage::Shadow if !order.back => copy + compare + PARITY_DURATION,
+            // A canary's soak begins after its backfill.
             Stage::Flipped if !order.canary.is_empty() => {
-                compare + after_flip + Duration::from_millis(order.soak_ms.unwrap_or(GuideOrder::SOAK_MS))
+                compare + Duration::from_millis(order.soak_ms.unwrap_or(GuideOrder::SOAK_MS))
             }
             Stage::Sealed if steps.contains(&Stage::Flipped) => after_flip + compare,
-            Stage::Flipped | Stage::Sealed => compare,
+            Stage::Sealed => compare,
             _ => Duration::ZERO,
         };
 

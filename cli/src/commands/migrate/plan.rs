@@ -9,7 +9,7 @@ use annulus::http::types::{GuideLog, GuideOrder, GuideStatus, Preflight, Rings, 
 use annulus::internal::{format_duration, parse_duration};
 use annulus::migration::{Blocker, FlipVerdict, Objection, ParityReport, Retirement, Stage};
 use annulus_core::guide::{LastCheck, StepCheck, check_not_rolling_back, retarget};
-use annulus_core::migration::gate_table::{RESPONSE, ROLLBACK, STEADY};
+use annulus_core::migration::gate_table::{PARITY, RESPONSE, ROLLBACK, STEADY};
 use annulus_core::wording::{list, percent};
 use serde::{Deserialize, Serialize};
 
@@ -202,17 +202,22 @@ impl MigrationPlan {
         let mut parity_error = None;
         let log: ApiResponse<GuideLog> = client.get("/api/v1/migration/log").await?;
         let mut comparison_took = None;
-        // Like the leader, compare the stores once nothing else blocks.
-        if let Some(last) =
-            LastCheck::of(&log.epochs.clone().into(), &way, &order.overrides).filter(|_| verdict.is_safe())
-        {
+        // Compare the stores once nothing else blocks. The leader of a flip relies on the nodes' last comparisons.
+        let has_last_check = LastCheck::of(&log.epochs.clone().into(), &way, &order.overrides).is_some();
+        let checks_parity = way.starts_with(&[Stage::Shadow, Stage::Flipped]) && !order.overrides.contains_key(PARITY);
+        if (has_last_check || checks_parity) && verdict.is_safe() {
             let started = Instant::now();
             let compared = progress::get::<ParityReport>(client, super::PARITY).await;
             comparison_took = Some(started.elapsed());
             let unfinished = compared.as_ref().err().and_then(preflight::unfinished_comparison);
             let compared = compared.map_err(|error| format!("{error:#}"));
-            let node: ApiResponse<Preflight> = client.get(preflight::PATH).await?;
-            let blocker = last.blocker(compared.as_deref().map_err(String::as_str), &node.gates);
+            let blocker = if has_last_check {
+                LastCheck::blocker(compared.as_deref().map_err(String::as_str))
+            } else {
+                let node: ApiResponse<Preflight> = client.get(preflight::PATH).await?;
+                let closed = node.gates.iter().find(|gate| gate.name == PARITY && !gate.open);
+                closed.map(|gate| Blocker::of_fleet(PARITY, gate.state(), gate.reason.clone()))
+            };
             verdict.blockers.extend(blocker.or(unfinished));
             parity_error = compared.err().filter(|_| verdict.is_safe());
         }

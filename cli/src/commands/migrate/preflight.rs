@@ -67,7 +67,7 @@ pub(crate) async fn run(
         overrides.iter().map(|(gate, _)| &**gate).chain(scope.partial.then_some(OTHERS)).collect();
     let mut verdict = Preflight::verdict(&results(&nodes), &overridden);
     let mut not_compared = None;
-    // Like a guided flip, compare the stores on one node once nothing else blocks.
+    // Compare the stores on one node once nothing else blocks.
     if verdict.is_safe() && silent.is_empty() && !overridden.contains(&PARITY) {
         let writer = nodes.iter().position(|node| !node.gates.iter().any(Gate::marks_observer)).unwrap_or_default();
         not_compared = progress::get::<ParityReport>(answered[writer], super::PARITY).await.err();

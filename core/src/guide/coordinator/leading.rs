@@ -17,7 +17,7 @@ use crate::guide::last_check::LastCheck;
 use crate::guide::leader::{Countdown, Leader};
 use crate::kv::Mergeable as _;
 use crate::kv::StoreName;
-use crate::migration::{Gate, ParityReport, Progress};
+use crate::migration::{ParityReport, Progress};
 
 /// Interval at which clocks are measured again during the prepare and canary steps, in case they have been adjusted.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -38,11 +38,14 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Returns the new store if the fleet is returning to the old one. The decision must not depend on that store.
+    /// Returns the store that the fleet is about to stop reading, or is not to read. The decision must not depend on it.
     #[must_use]
     pub fn abandoned_store(&self) -> Option<StoreName> {
-        let Epoch { stage, goal, to, .. } = self.epoch;
-        (goal <= stage && goal < Stage::Flipped).then_some(to)
+        let Epoch { stage, goal, from, to, .. } = self.epoch;
+        match goal {
+            Stage::Flipped if stage == Stage::Shadow => Some(from),
+            _ => (goal <= stage && goal < Stage::Flipped).then_some(to),
+        }
     }
 
     /// Returns whether the caller must compare both stores and call [`Self::compared`] before it issues the decision.
@@ -51,12 +54,12 @@ impl Proposal {
         self.check.is_some()
     }
 
-    /// Returns this proposal if the comparison, and this node's `gates` after it, show that no data is lost. Otherwise
-    /// returns a proposal to stay in the current stage, or `None` to keep waiting.
+    /// Returns this proposal if the comparison shows that no data is lost, and otherwise one to stay in the current
+    /// stage.
     #[must_use]
-    pub fn compared(self, result: Result<&ParityReport, &str>, gates: &[Gate]) -> Option<Self> {
-        let Some(check) = self.check else { return Some(self) };
-        Some(Self { epoch: check.decide(self.epoch, check.blocker(result, gates))?, check: None, ..self })
+    pub fn compared(self, result: Result<&ParityReport, &str>) -> Self {
+        let Some(check) = self.check else { return self };
+        Self { epoch: check.decide(self.epoch, result), check: None, ..self }
     }
 }
 

@@ -10,7 +10,7 @@ use super::super::gates::closed;
 use super::*;
 use crate::clock::Now;
 use crate::migration::gates::Transition;
-use crate::migration::tests::world::{Fault, secs};
+use crate::migration::tests::world::secs;
 use crate::migration::{Gate, MigrationStatus, Rollback};
 use crate::ring::{Desc, Instance, RingOptions, Snapshot};
 use crate::swim::{Member, Trailer};
@@ -142,7 +142,7 @@ fn minor_version_mismatch_or_clock_skew_blocks_the_flip_but_not_rollback() {
 #[test]
 fn each_gate_blocks_only_its_own_transitions() {
     use Stage::{Dual, Flipped, Sealed, Shadow, Wired};
-    let status = crate::migration::tests::scenarios::fleet(0, 1, Fault::None).nodes[0].core.status(Now::read());
+    let status = super::status_at(Stage::Flipped);
     let steps =
         [(Wired, Dual), (Dual, Shadow), (Shadow, Flipped), (Flipped, Sealed), (Flipped, Shadow), (Shadow, Dual)];
     let transitions = steps.map(|(at, next)| Transition::between(at, next));
@@ -170,7 +170,7 @@ fn each_gate_blocks_only_its_own_transitions() {
 
 #[test]
 fn ack_at_the_goal_stage_reports_blockers_for_both_directions() {
-    let status = crate::migration::tests::scenarios::fleet(0, 1, Fault::None).nodes[0].core.status(Now::read());
+    let status = super::status_at(Stage::Flipped);
     let epoch = rest(Stage::Flipped, Stage::Flipped);
     let mut follower = Follower::default();
     follower.adopt(&epoch.id(), &epoch);
@@ -182,4 +182,21 @@ fn ack_at_the_goal_stage_reports_blockers_for_both_directions() {
         let ack = Ack::of(&follower, "a", &status, &[], (epoch.from, epoch.to));
         assert_eq!((ack.closed.contains_key(gate), ack.no_way_back), expected, "{gate}");
     }
+}
+
+#[test]
+fn a_soak_does_not_wait_for_an_old_store_that_has_failed() {
+    let store = StoreName::CONSUL;
+    let gates = vec![
+        Gate::new("outbox", Err(Objection::OutboxWaits { store, keys: 1, oldest_ms: 9000 })),
+        Gate::new("parity", Err(Objection::NotCompared { age_ms: None, error: None })),
+        Gate::new("propagation", Err(Objection::NoBeacon)),
+    ];
+    let blockers = |secondary_fails, transition| {
+        let status = MigrationStatus { gates: gates.clone(), secondary_fails, ..super::status_at(Stage::Flipped) };
+        closed(&status, &[], transition).into_keys().collect::<Vec<_>>()
+    };
+    assert_eq!(blockers(true, Transition::Soak), ["propagation"]);
+    assert_eq!(blockers(false, Transition::Soak), ["outbox", "parity", "propagation"]);
+    assert_eq!(blockers(true, Transition::Flip), ["outbox", "parity", "propagation"]);
 }

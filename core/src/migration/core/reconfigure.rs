@@ -1,6 +1,6 @@
-//! Applies changes of the primary store, the mirror setting and the key prefixes.
+//! Applies changes of the runtime configuration and the key prefixes, and switches the primary store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::MultiCore;
 use crate::clock::Now;
@@ -28,17 +28,7 @@ impl MultiCore {
             }
         };
         if let Some(on) = runtime.mirror_enabled {
-            let shared = &self.shared;
-            let is_held = shared.durable.waiting && fleet_reads.is_some_and(|side| wanted == Some(side.other()));
-            // A node that starts before a pending flip must mirror like its peers, or it closes their gates.
-            let joins_mirror = is_held && shared.durable.record.known.is_current(now);
-            let keeps_mirror =
-                !on && shared.durable.mirror && wanted.is_some_and(|side| self.flips_need_mirror(side, now));
-            let mirrors = on || joins_mirror || keeps_mirror;
-            self.shared.durable.is_mirror_ending = mirrors && !on;
-            if mirrors != self.shared.durable.mirror {
-                self.switch_mirror(mirrors, now);
-            }
+            self.request_mirror(on, wanted, fleet_reads, now);
         }
 
         let first = std::mem::take(&mut self.shared.durable.waiting);
@@ -65,45 +55,30 @@ impl MultiCore {
         }
     }
 
+    /// Requests a flip. A rollback compares the stores first, and a flip only if the last comparison does not allow it.
     fn request_flip(&mut self, side: Side, now: Now) {
         let was_pending = self.shared.durable.pending.is_some();
         self.flip.request(&mut self.shared, side, now);
-        if !was_pending && self.flip.waits_for_gates(&self.shared) {
-            self.sweep.confirm(&self.shared, now);
-        }
-    }
-
-    /// Returns whether a running node has yet to pass its gates to `side`. They open only while every node mirrors, so
-    /// an earlier end of mirroring would leave that node on an abandoned store.
-    fn flips_need_mirror(&self, side: Side, now: Now) -> bool {
-        let shared = &self.shared;
-        let is_gated = shared.config.require_parity && !shared.guided && !shared.durable.waiting;
-        is_gated && (shared.durable.primary != side || self.facts().has_running_reader(side.other(), now))
-    }
-
-    /// Turns mirroring off once the flips that have delayed that are over.
-    pub(super) fn step_mirror_end(&mut self, now: Now) {
-        let durable = &self.shared.durable;
-        if !durable.is_mirror_ending || durable.pending.is_some() || self.drain_until.is_some() {
+        if was_pending || !self.flip.waits_for_gates(&self.shared) {
             return;
         }
-        if self.flips_need_mirror(durable.primary, now) {
-            return self.repair.visit_soon(&self.shared, now);
-        }
 
-        self.shared.durable.is_mirror_ending = false;
-        self.switch_mirror(false, now);
-        self.shared.publish();
+        if side == Side::A {
+            self.sweep.confirm(&self.shared, now);
+        } else if self.facts().values_objection(now).is_some() {
+            self.sweep.hurry(&self.shared, now);
+        }
     }
 
-    /// Lets the pending flip pass the gates in `reasons`, which maps their names to the operator's reasons. Returns the
-    /// gates that still block it.
+    /// Lets the pending flip, or change of the mirror setting, pass the gates in `reasons`, which maps their names to
+    /// the operator's reasons. Returns the gates that still block it.
     ///
     /// # Errors
-    /// Returns a message if a name is not a gate, or no flip waits for gates.
+    /// Returns a message if a name is not a gate, or nothing waits for gates.
     pub fn override_gates(&mut self, now: Now, reasons: BTreeMap<String, String>) -> Result<Vec<String>, String> {
         reasons.keys().try_for_each(|gate| check_override(gate))?;
-        if !self.flip.waits_for_gates(&self.shared) {
+        let held = self.facts().held_mirror_change(now);
+        if held.is_none() && !self.flip.waits_for_gates(&self.shared) {
             return Err(format!(
                 "this node reads {}, and no flip by the runtime file waits for its gates. Name the other store in the \
                  runtime file first. In a guided migration, pass --override to the step instead",
@@ -111,34 +86,19 @@ impl MultiCore {
             ));
         }
 
-        self.flip.override_gates(&mut self.shared, reasons);
-        self.pump(now);
-        Ok(self.flip.closed_gates().map(str::to_owned).collect())
-    }
-
-    fn switch_mirror(&mut self, on: bool, now: Now) {
-        let shared = &mut self.shared;
-        shared.durable.mirror = on;
-        shared.durable.record.old_store_fell_behind = on && shared.durable.primary == Side::B;
-        self.repair.restart(shared, now);
-        self.restart_comparisons(false, now);
-        let shared = &mut self.shared;
-        self.store_mismatch.restart(shared);
-        self.heartbeats.restart(shared);
-
-        self.unmirrored = None;
-        self.evidence.clear();
-        if on {
-            self.after_crash.cancel(shared);
-            shared.event(MigrationEvent::MirrorEnabled);
-            self.sizes.forget_learned_limits();
-            self.backfill.start(shared, now);
-        } else {
-            self.restore.cancel(shared);
-            self.backfill.cancel(shared);
-            retract::cancel(shared);
-            shared.event(MigrationEvent::MirrorDisabled);
+        for (gate, reason) in reasons {
+            if held.as_ref().is_some_and(|held| held.name == gate) {
+                self.switch_mirror(now);
+                self.shared.publish();
+            }
+            self.flip.override_gate(&gate);
+            self.shared.event(MigrationEvent::GateOverridden { gate, reason });
         }
+        self.pump(now);
+
+        let mut blockers: BTreeSet<_> = self.flip.closed_gates().map(str::to_owned).collect();
+        blockers.extend(self.facts().held_mirror_change(now).map(|gate| gate.name.into_owned()));
+        Ok(blockers.into_iter().collect())
     }
 
     /// Replaces the key prefixes. If any were added, restarts the backfill, comparison and size check.
@@ -161,12 +121,16 @@ impl MultiCore {
         }
     }
 
-    /// Discards the results of all comparisons. Requests for a thorough one start again.
-    fn restart_comparisons(&mut self, has_flipped: bool, now: Now) {
-        self.sweep.restart(&mut self.shared, has_flipped, now);
-        for id in self.parity.restart(&mut self.shared) {
-            self.sweep.request(&mut self.shared, id);
+    /// Discards the comparison of the rings and the evidence for the gates. Requests for a thorough one start again.
+    pub(super) fn restart_checks(&mut self) {
+        let shared = &mut self.shared;
+        for id in self.parity.restart(shared) {
+            self.sweep.request(shared, id);
         }
+        self.store_mismatch.restart(shared);
+        self.heartbeats.restart(shared);
+        self.unmirrored = None;
+        self.evidence.clear();
     }
 
     /// Starts or advances a pending flip.
@@ -217,23 +181,22 @@ impl MultiCore {
         retract::flipped(shared, now);
         self.ops.flipped(shared, now);
         self.removals.flipped(shared);
-        if has_served {
-            self.repair.stop(shared, now);
-        }
         shared.flip_unrecorded = true;
-        self.repair.restart(shared, now);
-        // Earlier results are for the old primary and secondary, so discard them.
+        if has_served {
+            self.repair.flipped(shared, now);
+            self.sweep.flipped(shared, swap.took, now);
+        } else {
+            self.repair.restart(shared, now);
+            self.sweep.restart(shared, now);
+        }
+        // The other results are for the old primary and secondary, so discard them.
         self.sizes.restart(shared);
-        self.store_mismatch.restart(shared);
-        self.heartbeats.restart(shared);
-        self.unmirrored = None;
-        self.evidence.clear();
         if shared.durable.mirror {
             self.backfill.start_after_flip(shared, now);
         } else {
             self.backfill.cancel(shared);
         }
-        self.restart_comparisons(has_served, now);
+        self.restart_checks();
         self.dispatch_signals(now);
     }
 }

@@ -1,27 +1,36 @@
 //! Selects the gates that block a rollback.
 //!
 //! A rollback is the remedy for a new store that has failed, so it never waits for evidence that needs that store. It
-//! waits only while the old store is known to lack data. A rollback by the runtime file follows no operator's preflight,
-//! so it also waits for a comparison of the values, as long as the new store works.
+//! waits while the old store is known to lack data. As long as the new store works, it also waits until both stores are
+//! known to hold the same values, because a key that only the old store has may be one that was deleted.
 
 use super::facts::Facts;
 use super::table::{ACCESS, DELETES, MEMBERS, PARITY, PRIMARY, PROPAGATION, Transition, require_parity_waits};
 use crate::clock::Now;
 use crate::kv::StoreKind;
-use crate::migration::model::config::side::Side;
 use crate::migration::model::objection::Objection;
-use crate::migration::model::status::Gate;
+use crate::migration::model::status::{Gate, MigrationStatus, Rollback};
 
-/// Returns those of a flipped node's gates that block a guided rollback.
-pub fn rollback_blockers(gates: &[Gate]) -> impl Iterator<Item = &Gate> {
-    let new_store_fails = gates.iter().any(|gate| gate.name == PRIMARY && !gate.open);
-    gates.iter().filter(move |gate| {
+/// Returns the reason why a flipped node blocks a guided rollback, if it does.
+///
+/// The gates decide, because `Stale` includes an old store that is only unverified, and a node whose configuration lists
+/// the new store first reports `Safe` for the wrong store.
+#[must_use]
+pub fn rollback_objection(status: &MigrationStatus) -> Option<Objection> {
+    let new_store_fails = status.gates.iter().any(|gate| gate.name == PRIMARY && !gate.open);
+    let lacks_data = status.gates.iter().any(|gate| {
         gate.objection.as_ref().is_some_and(|why| {
             let applies =
                 Transition::Rollback.waits_for(&gate.name) || matches!(why, Objection::HeartbeatsStalled { .. });
             applies && shows_missing_data(why, new_store_fails)
         })
-    })
+    });
+    match status.rollback {
+        Rollback::Impossible => Some(Objection::NoWayBack { age_ms: None }),
+        _ if !lacks_data => status.unequal_values.clone(),
+        Rollback::Stale { age_ms } => Some(Objection::NoWayBack { age_ms: Some(age_ms) }),
+        Rollback::Safe => Some(Objection::NoWayBack { age_ms: None }),
+    }
 }
 
 /// Returns whether a flipped node's objection shows that the old store lacks data.
@@ -33,7 +42,7 @@ fn shows_missing_data(objection: &Objection, new_store_fails: bool) -> bool {
         | Objection::RestoreRuns { .. }
         | Objection::Unreadable { .. }
         // These objections arise when the old store has data that the new store lacks, for example because the new
-        // store lost data or missed heartbeats. They do not show that a rollback would lose data.
+        // store lost data or missed heartbeats. `unequal_values` covers the application values among that data.
         | Objection::ExtraKeys { .. }
         | Objection::ExtraInstances { .. }
         | Objection::ForeignHeartbeats { .. }
@@ -53,11 +62,10 @@ fn shows_missing_data(objection: &Objection, new_store_fails: bool) -> bool {
 impl Facts<'_> {
     /// Returns those of `gates` that block a rollback by the runtime file, with `require_parity`.
     pub(super) fn file_rollback_blockers(&self, mut gates: Vec<Gate>, now: Now) -> Vec<Gate> {
-        let new_store_fails = self.shared.refused(now).is_some() || self.is_gossip_split(&gates, now);
         gates.retain(|gate| self.blocks_file_rollback(gate, now));
 
         // The `parity` gate has one objection, which can hide the one about values.
-        if !new_store_fails && !gates.iter().any(|gate| gate.name == PARITY) {
+        if !gates.iter().any(|gate| gate.name == PARITY) {
             gates.extend(self.unequal_values(now).map(|objection| Gate::new(PARITY, Err(objection))));
         }
         gates
@@ -77,20 +85,22 @@ impl Facts<'_> {
 
     /// Returns whether gossip is the primary, and lacks instances that still write to the old store. An instance that
     /// has crashed does not count, because its queued writes are a reason to wait.
-    fn is_gossip_split(&self, gates: &[Gate], now: Now) -> bool {
-        let has = |wanted: fn(&Objection) -> bool| gates.iter().filter_map(|gate| gate.objection.as_ref()).any(wanted);
-        let lacks_members = has(|why| matches!(why, Objection::NotMembers { .. }));
+    fn is_gossip_split(&self, now: Now) -> bool {
+        let members = self.evidence_gate(MEMBERS, now).and_then(|gate| gate.objection);
+        let lacks_members = matches!(members, Some(Objection::NotMembers { .. }));
         let lacks_instances = !self.heartbeats.foreign(self.shared, self.shared.grace(), now).is_empty();
         self.shared.primary_name() == StoreKind::Memberlist
             && (lacks_instances || (lacks_members && self.heartbeats.is_secondary_ahead(self.shared)))
     }
 
-    /// Returns the objection that values differ, or await a comparison that can succeed.
-    fn unequal_values(&self, now: Now) -> Option<Objection> {
-        let objection = self.sweep.objection(self.shared, || self.circumstances(now), now)?;
+    /// Returns the objection of any rollback to values that differ, or await a comparison, while the new store works.
+    pub(crate) fn unequal_values(&self, now: Now) -> Option<Objection> {
+        let objection = self.values_objection(now)?;
         // A node with an instance notices a failed store by its heartbeats. One failed read excuses no known difference.
         let has_no_instance = self.shared.config.joins.is_empty();
-        let is_excused = self.sweep.cannot_read(Side::B) && (objection.is_unknown() || has_no_instance);
+        let is_unreadable =
+            self.sweep.cannot_read(self.shared.durable.primary) && (objection.is_unknown() || has_no_instance);
+        let is_excused = is_unreadable || self.shared.refused(now).is_some() || self.is_gossip_split(now);
         (!is_excused).then_some(objection)
     }
 

@@ -190,7 +190,7 @@ impl Backfill {
         if too_large > 0 {
             shared.signal(Signal::CheckSizesSoon);
         }
-        shared.signal(Signal::CompareNow);
+        shared.signal(Signal::Backfilled);
     }
 
     /// Handles the result of one of the run's requests.

@@ -6,11 +6,14 @@
 //! Readers cannot regress in that gap, because reads are merged with the known values.
 //!
 //! Another node may have deleted a known key, and only watchers are notified of that. With mirroring on, all live data
-//! reaches the new primary anyway, so the node first lists the old primary and forgets the keys that are gone. If that
-//! listing fails, the flip proceeds and carries over everything.
+//! reaches the new primary anyway, so the node first lists both stores and forgets the keys that neither has. It waits
+//! for the old primary only while a key is missing. If that listing fails, the flip proceeds and carries over everything.
+//!
+//! Open gates rest on the node's last comparison. The node reads the migration record in the new primary before it
+//! trusts them, in case another node has just restarted.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,7 +25,7 @@ use crate::migration::model::message::{Task, TaskResult};
 use crate::migration::model::status::{Gate, PendingFlip, millis};
 use crate::migration::shared::Shared;
 use crate::migration::shared::outbox::Reason;
-use crate::migration::shared::requests::job::{Job, Requester};
+use crate::migration::shared::requests::job::{FlipJob, Job, Requester};
 
 /// Maximum number of rounds of merging known values into the new primary. After the last round, the node switches even
 /// if newer writes are still queued.
@@ -54,10 +57,13 @@ struct Pending {
 enum FlipStage {
     /// Waiting for the gates, if required.
     WaitingForGates,
-    /// Listing the old primary's keys.
+    /// The gates were open, and must still be open once the migration record has been read.
+    ReadingRecord,
+    /// Listing the keys of both stores.
     Listing {
         /// Known keys that no listing contained and that have not been seen since.
         unconfirmed: BTreeSet<Arc<str>>,
+        /// Whether the old primary could not be listed.
         failed: bool,
     },
     /// Sending the known values to the new primary.
@@ -113,17 +119,16 @@ impl Flip {
     /// Returns whether a pending flip must wait for the gates to open.
     pub(crate) fn waits_for_gates(&self, shared: &Shared) -> bool {
         let waits = |pending: &Pending| {
-            matches!(pending.stage, FlipStage::WaitingForGates) && shared.describe_unstorable(pending.to).is_none()
+            matches!(pending.stage, FlipStage::WaitingForGates | FlipStage::ReadingRecord)
+                && shared.describe_unstorable(pending.to).is_none()
         };
-        shared.config.require_parity && !shared.guided && self.0.as_ref().is_some_and(waits)
+        shared.checks_gates() && self.0.as_ref().is_some_and(waits)
     }
 
-    /// Lets the pending flip pass these gates, and reports the operator's reasons.
-    pub(crate) fn override_gates(&mut self, shared: &mut Shared, reasons: BTreeMap<String, String>) {
-        let Some(pending) = &mut self.0 else { return };
-        for (gate, reason) in reasons {
-            pending.overridden.insert(gate.clone());
-            shared.event(MigrationEvent::GateOverridden { gate, reason });
+    /// Lets the pending flip, if any, pass this gate.
+    pub(crate) fn override_gate(&mut self, gate: &str) {
+        if let Some(pending) = &mut self.0 {
+            pending.overridden.insert(gate.to_owned());
         }
     }
 
@@ -142,19 +147,23 @@ impl Flip {
             pending.delay(shared, reason);
             return None;
         }
-        match pending.stage {
+        let is_idle = shared.requests.is_idle(Requester::Flip);
+        match &pending.stage {
             FlipStage::WaitingForGates => {
                 if pending.gates_allow(shared, closed) {
-                    pending.list_old_primary(shared, now);
+                    pending.read_record(shared, now);
                 }
             }
-            FlipStage::Listing { .. } => {
-                if shared.requests.is_idle(Requester::Flip) {
-                    pending.forget_gone(shared);
-                    pending.carry_over(shared, now);
-                }
+            FlipStage::ReadingRecord if is_idle => match pending.gates_allow(shared, closed) {
+                true => pending.list_stores(shared, now),
+                false => pending.stage = FlipStage::WaitingForGates,
+            },
+            FlipStage::Listing { unconfirmed, .. } if is_idle || unconfirmed.is_empty() => {
+                shared.requests.cancel_all(Requester::Flip);
+                pending.forget_gone(shared);
+                pending.carry_over(shared, now);
             }
-            FlipStage::CarryingOver { .. } => {}
+            FlipStage::ReadingRecord | FlipStage::Listing { .. } | FlipStage::CarryingOver { .. } => {}
         }
         if pending.is_complete(shared) { self.swap(shared, now) } else { None }
     }
@@ -174,16 +183,23 @@ impl Flip {
         }
     }
 
-    /// Handles the result of listing the old primary.
-    pub(crate) fn on_result(&mut self, result: Result<TaskResult, StoreError>) {
-        let Some(Pending { stage: FlipStage::Listing { unconfirmed, failed }, .. }) = &mut self.0 else { return };
-        match result {
-            Ok(TaskResult::Keys(keys)) => {
-                for key in keys {
-                    unconfirmed.remove(key.as_str());
+    pub(crate) fn on_result(
+        &mut self,
+        shared: &mut Shared,
+        job: &FlipJob,
+        result: Result<TaskResult, StoreError>,
+        now: Now,
+    ) {
+        match (job, result) {
+            (FlipJob::Record, Ok(TaskResult::Value(Some(record)))) => shared.durable.record.learn(&record, now),
+            (FlipJob::List(..), Ok(TaskResult::Keys(keys))) => keys.iter().for_each(|key| self.mark_seen(key)),
+            (FlipJob::List(side, _), _) if *side == shared.durable.primary => {
+                if let Some(Pending { stage: FlipStage::Listing { failed, .. }, .. }) = &mut self.0 {
+                    *failed = true;
                 }
             }
-            _ => *failed = true,
+            // The carry-over reports a new primary that fails.
+            _ => {}
         }
     }
 
@@ -241,8 +257,17 @@ impl Pending {
         false
     }
 
-    /// Lists the old primary's keys if needed. Otherwise starts the carry-over.
-    fn list_old_primary(&mut self, shared: &mut Shared, now: Now) {
+    /// Reads the migration record if the gates depend on it. Otherwise continues with the next stage.
+    fn read_record(&mut self, shared: &mut Shared, now: Now) {
+        let Some(key) = shared.config.record_key.clone().filter(|_| shared.checks_gates()) else {
+            return self.list_stores(shared, now);
+        };
+        shared.requests.submit(Job::Flip(FlipJob::Record), self.to, Task::Get { key });
+        self.stage = FlipStage::ReadingRecord;
+    }
+
+    /// Lists the keys of both stores if needed. Otherwise starts the carry-over.
+    fn list_stores(&mut self, shared: &mut Shared, now: Now) {
         let prefixes = shared.config.prefixes.clone();
         let listed = |key: &&Arc<str>| prefixes.iter().any(|prefix| key.starts_with(prefix.as_str()));
         // Exclude rings. They are watched, and only the watch can tell a deletion from a wiped store.
@@ -252,14 +277,17 @@ impl Pending {
             return self.carry_over(shared, now);
         }
         for prefix in prefixes {
-            shared.requests.submit(Job::Flip(prefix.clone()), self.to.other(), Task::List { prefix });
+            for side in [Side::A, Side::B] {
+                let job = Job::Flip(FlipJob::List(side, prefix.clone()));
+                shared.requests.submit(job, side, Task::List { prefix: prefix.clone() });
+            }
         }
         self.reason = None;
         self.stage = FlipStage::Listing { unconfirmed, failed: false };
         shared.publish();
     }
 
-    /// Forgets keys that the old primary no longer has, so that they are not carried over.
+    /// Forgets keys that no store has any longer, so that they are not carried over.
     fn forget_gone(&self, shared: &mut Shared) {
         if let FlipStage::Listing { unconfirmed, failed: false } = &self.stage {
             for key in unconfirmed {

@@ -118,11 +118,11 @@ impl Removals {
         self.publish(shared);
     }
 
-    /// Returns whether a flip's carry-over must wait for a read that may confirm a removal. A rollback does not wait
-    /// for retries, because those of several rings can overlap for as long as the new store hangs.
+    /// Returns whether a flip's carry-over must wait for a read that may confirm a removal. It does not wait for
+    /// retries, because those of several rings can overlap for as long as the primary hangs.
     pub(crate) fn delays_flip(&self) -> bool {
         let mut readings = self.checks.values().filter_map(|check| check.reading.as_ref());
-        readings.any(|reading| reading.side == Side::A || !reading.is_retry)
+        readings.any(|reading| !reading.is_retry)
     }
 
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {

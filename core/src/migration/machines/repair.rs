@@ -71,6 +71,8 @@ pub(crate) struct Repair {
     since: i64,
     /// See [`Report::deletes_until`].
     deletes_until: Option<i64>,
+    /// See [`Report::mirrors_since`].
+    mirrors_since: Option<i64>,
     /// The earliest time of the next tick. `None` unless the last visit read both stores: a tick by a node that does
     /// not know the highest count could hide a restore.
     tick_at: Option<Instant>,
@@ -92,7 +94,15 @@ struct Visit {
 }
 
 impl Repair {
-    /// Discards all work and starts a new report. Called at startup, after a flip and when the mirror setting changes.
+    /// Stops repair on all nodes, and reports the flip of a node that has served.
+    pub(crate) fn flipped(&mut self, shared: &mut Shared, now: Now) {
+        let mirrors_since = self.mirrors_since.unwrap_or(self.since);
+        self.stop(shared, now);
+        self.restart(shared, now);
+        self.mirrors_since = shared.durable.mirror.then_some(mirrors_since);
+    }
+
+    /// Discards all work and starts a new report. Called at startup and when the mirror setting changes.
     pub(crate) fn restart(&mut self, shared: &mut Shared, now: Now) {
         shared.requests.cancel_all(Requester::Record);
         shared.requests.cancel_all(Requester::Repair);
@@ -101,6 +111,7 @@ impl Repair {
         *self = Self {
             due: reports.then_some(now.mono),
             since,
+            notes: Notes { change: self.notes.change, ..Notes::default() },
             has_values: self.has_values,
             copied: std::mem::take(&mut self.copied),
             ..Self::default()
@@ -118,6 +129,7 @@ impl Repair {
         shared.requests.cancel_all(Requester::Record);
         if shared.durable.mirror && !shared.durable.waiting {
             self.since = LEFT;
+            self.mirrors_since = None;
             self.begin_round(shared, Vec::new(), true, now);
             shared.send_requests(now, |requester| requester == Requester::Record);
         }
@@ -281,6 +293,7 @@ impl Repair {
                     since: self.since,
                     primary: shared.primary_name(),
                     deletes_until: self.deletes_until,
+                    mirrors_since: self.mirrors_since,
                 },
                 notes: Notes { stop: shared.durable.record.must_stop, ..notes },
                 ticks,

@@ -4,11 +4,14 @@
 //! long as a mirrored write may take.
 //!
 //! Equal stores stay equal while every node mirrors. A result therefore holds until the *circumstances* change: a node
-//! starts, stops, flips or begins to mirror, or a store is restored or repaired. The `parity` gate is then unknown
-//! until the next sweep ends. Sweeps also repeat, for changes that leave no such sign.
+//! starts, stops or begins to mirror, or a store is restored or repaired. The `parity` gate is then unknown until the
+//! next sweep ends. Sweeps also repeat, for changes that leave no such sign.
 //!
-//! One restart or flip changes the circumstances several times. A sweep of many keys is therefore postponed until they
-//! have settled, unless a caller or a flip waits for it. The gate stays unknown meanwhile.
+//! A flip is no such change, and neither is an outage of the primary. Otherwise each node's flip would hold up all
+//! others, and a fleet could not finish leaving a store that has failed.
+//!
+//! One restart changes the circumstances several times. A sweep of many keys is therefore postponed until they have
+//! settled, unless a caller or a flip waits for it. The gate stays unknown meanwhile.
 //!
 //! An outage pauses a sweep. Every sweep ends with a visit to the migration record. If the store lost data during the
 //! outage, that visit changes the circumstances, so the sweep's result is outdated.
@@ -77,9 +80,6 @@ struct Current {
     circumstances: Circumstances,
     /// The Unix second in which the sweep began.
     began_at: i64,
-    /// The digest of the record when the sweep began.
-    record_digest: u64,
-    stops: u64,
     /// The number of data losses that were recorded when the sweep began. If a store loses data again, the keys read
     /// so far no longer show that the stores are equal.
     losses: u64,
@@ -97,16 +97,44 @@ struct Last {
 }
 
 impl Sweep {
-    /// Discards all results after a flip, or a change of the mirror setting. Requests stay queued.
-    pub(crate) fn restart(&mut self, shared: &mut Shared, has_flipped: bool, now: Now) {
+    /// Discards all results at startup, or after a change of the mirror setting. Requests stay queued.
+    pub(crate) fn restart(&mut self, shared: &mut Shared, now: Now) {
         shared.requests.cancel_all(Requester::Sweep);
         let mut requested = std::mem::take(&mut self.requested);
         requested.extend(self.current.take().into_iter().flat_map(|current| current.requested));
-        let due = (shared.durable.mirror || has_flipped).then(|| now.mono + shared.config.parity_period);
-        let follows_flip = has_flipped && !shared.durable.mirror;
+        let due = shared.durable.mirror.then(|| now.mono + shared.config.parity_period);
         // A node that starts after the flip needs a sweep to learn whether the old store lacks data.
-        let awaited = (shared.durable.primary == Side::B && !has_flipped).then_some(self.started + 1);
-        *self = Self { started: self.started, requested, due, awaited, follows_flip, ..Self::default() };
+        let awaited = (shared.durable.primary == Side::B).then_some(self.started + 1);
+        *self = Self { started: self.started, requested, due, awaited, ..Self::default() };
+    }
+
+    /// Handles this node's flip, which was requested `took` ago. A result without differences holds for both directions.
+    ///
+    /// Changes through different primaries can race, so a sweep follows soon. A rollback that has waited for a sweep
+    /// leaves that to the routine ones.
+    pub(crate) fn flipped(&mut self, shared: &mut Shared, took: Duration, now: Now) {
+        let still_holds = shared.durable.mirror && self.has_found_equal();
+        let last = self.last.take().filter(|_| still_holds);
+        let is_recent = last.as_ref().is_some_and(|last| now.mono <= last.ended + took);
+        let routine = self.due.filter(|_| is_recent && shared.durable.primary == Side::A);
+        let error = self.error.take().filter(|_| last.is_some());
+
+        self.restart(shared, now);
+        self.last = last;
+        self.error = error;
+        self.awaited = None;
+        self.follows_flip = !shared.durable.mirror;
+        self.due = routine.or(Some(now.mono + shared.config.parity_period));
+    }
+
+    /// Returns whether the last sweep found no difference, and that result is not in doubt.
+    pub(crate) fn has_found_equal(&self) -> bool {
+        self.findings().is_some_and(Findings::is_equal) && !self.is_in_doubt()
+    }
+
+    /// Returns whether the last result must be confirmed, or the running sweep already contradicts it.
+    fn is_in_doubt(&self) -> bool {
+        self.awaited.is_some() || self.current.as_ref().is_some_and(|current| !current.run.findings.has_equal_values())
     }
 
     /// Queues a request for a thorough comparison. It replaces a sweep that no request waits for.
@@ -185,14 +213,10 @@ impl Sweep {
     ) {
         self.checked_at = Some(now.mono);
         if !self.is_due(now) {
-            if self.last.as_ref().is_some_and(|last| last.circumstances != circumstances) {
-                self.sweep_by(shared, now.mono + SETTLE_TIME + pause(circumstances.nodes));
-            }
-            return;
+            return self.schedule(shared, &circumstances, now);
         }
 
-        // Each peer's flip outdates the last result, so a postponement would delay this flip once for every peer.
-        let postponement = if holds_flip { Duration::ZERO } else { self.postponement(shared, circumstances, keys) };
+        let postponement = if holds_flip { Duration::ZERO } else { self.postponement(shared, &circumstances, keys) };
         let start_at = *self.postponed_since.get_or_insert(now.mono) + postponement;
         if now.mono < start_at {
             self.due = Some(start_at.min(now.mono + SETTLE_TIME));
@@ -206,17 +230,27 @@ impl Sweep {
             run: Run::start(shared, circumstances.all_report, heard_since, self.findings()),
             circumstances,
             began_at: now.unix_secs(),
-            record_digest: shared.durable.record.digest(),
-            stops: shared.durable.record.stops(),
             losses: shared.durable.record.losses,
             requested: std::mem::take(&mut self.requested),
             is_read: false,
         });
     }
 
+    /// Brings the next sweep forward if the last result is outdated, or if repair waits for a newer one.
+    fn schedule(&mut self, shared: &Shared, circumstances: &Circumstances, now: Now) {
+        let Some(last) = &self.last else { return };
+        if circumstances.have_changed_since(&last.circumstances) {
+            self.sweep_by(shared, now.mono + SETTLE_TIME + pause(circumstances.nodes));
+        } else if last.findings.is_equal()
+            && circumstances.record.awaits_comparison_by(&shared.config.own, shared.config.primary)
+        {
+            self.sweep_by(shared, last.ended + shared.config.parity_period * REMOTE_FACTOR);
+        }
+    }
+
     /// Returns how long a due sweep waits for the circumstances to settle. The fewer reads it costs, the shorter.
-    fn postponement(&self, shared: &Shared, circumstances: Circumstances, keys: usize) -> Duration {
-        let is_routine = self.last.as_ref().is_some_and(|last| last.circumstances == circumstances);
+    fn postponement(&self, shared: &Shared, circumstances: &Circumstances, keys: usize) -> Duration {
+        let is_routine = self.last.as_ref().is_some_and(|last| !circumstances.have_changed_since(&last.circumstances));
         let reads = keys.saturating_mul(circumstances.nodes);
         if reads < MIN_POSTPONED_READS || is_routine || self.is_requested() || self.awaited.is_some() {
             return Duration::ZERO;
@@ -231,12 +265,8 @@ impl Sweep {
     pub(crate) fn step(&mut self, shared: &mut Shared, repair: &mut Repair, now: Now) {
         let Some(current) = self.current.as_mut().filter(|_| shared.requests.is_idle(Requester::Sweep)) else { return };
         if !std::mem::replace(&mut current.is_read, true) {
-            let findings = &current.run.findings;
-            if current.losses == shared.durable.record.losses
-                && findings.unreadable.is_empty()
-                && findings.differing.values().all(|finding| finding.is_membership)
-            {
-                repair.found_equal(shared, current.stops);
+            if current.losses == shared.durable.record.losses && current.run.findings.has_equal_values() {
+                repair.found_equal(shared, current.circumstances.record.stops);
             }
             repair.request(Request::SweepEnd(self.started), now);
         }
@@ -248,7 +278,7 @@ impl Sweep {
         let mut findings = current.run.findings;
         let circumstances = current.circumstances;
         self.follows_flip &= findings.differing.values().any(is_left_behind);
-        let is_equal = findings.differing.is_empty() && findings.unreadable.is_empty();
+        let is_equal = findings.is_equal();
         let period = shared.config.parity_period * if is_equal { REMOTE_FACTOR } else { 1 };
         let overhead = if is_equal { OVERHEAD_IN_KEYS } else { 0 };
         let reads = (findings.size() + overhead).saturating_mul(circumstances.nodes);
@@ -259,7 +289,7 @@ impl Sweep {
         // While mirroring starts, some nodes still delete from the primary alone. Repair follows once they all report.
         let may_all_report = circumstances.all_report
             || !circumstances.all_mirror
-            || current.record_digest != shared.durable.record.digest();
+            || shared.durable.record.known.has_changed_since(&circumstances.record);
         for (key, finding) in findings.differing.iter_mut().filter(|(_, finding)| finding.is_extra_key()) {
             let awaits_repair = may_all_report && !finding.is_membership && repair.may_overwrite(key);
             finding.is_repaired = shared.durable.mirror && (has_queued_deletes || awaits_repair);
@@ -269,11 +299,12 @@ impl Sweep {
         if findings.has_ignored_empty && !shared.durable.record.known.is_stopped() {
             self.confirm(shared, now);
         }
+        let has_missed_flip = circumstances.record.stops != shared.durable.record.stops();
         self.last = Some(Last { findings, circumstances, ended: now.mono });
         self.error = None;
 
         // An abort's comparison is the last one. It resumes repair only if it began after every node's rollback.
-        if is_equal && shared.durable.primary == Side::A && current.stops != shared.durable.record.stops() {
+        if is_equal && shared.durable.primary == Side::A && has_missed_flip {
             self.requested.extend(current.requested);
             return Vec::new();
         }
@@ -294,10 +325,10 @@ impl Sweep {
             SweepJob::Secondary(_) => shared.other(),
             SweepJob::List(side, _) => side,
         };
-        if result.is_ok()
-            && !matches!(job, SweepJob::List(..))
-            && self.error.take_if(|(failed, _)| *failed == side).is_some()
-        {
+        let is_read = result.is_ok() && !matches!(job, SweepJob::List(..));
+        let has_recovered = is_read && self.error.take_if(|(failed, _)| *failed == side).is_some();
+        // A flip must not wait for an old store that responds only now and then.
+        if has_recovered && (side == Side::B || shared.durable.primary == Side::B) {
             self.awaited = self.awaited.max(Some(self.started));
         }
         match (job, result) {
@@ -368,18 +399,18 @@ impl Sweep {
         if let Some(objection) = self.differing(shared, |finding| !finding.is_repaired, false) {
             return Some(objection);
         }
-        let is_outdated = findings.has_values
-            && match self.error {
-                Some((side, _)) if side != shared.durable.primary => true,
-                // A rollback must not wait for the new store.
-                Some((Side::B, _)) => false,
-                // The primary still accepts this node's heartbeats, so the next sweep may succeed.
-                Some(_) if !shared.config.joins.is_empty() && shared.refused(now).is_none() => true,
-                _ => *then != circumstances(),
-            };
+        let is_outdated = match self.error {
+            None => circumstances().have_changed_since(then),
+            // The rings can be compared without a sweep.
+            Some(_) if !findings.has_values => false,
+            Some((side, _)) if side != shared.durable.primary => true,
+            // A rollback must not wait for the new store.
+            Some((Side::B, _)) => false,
+            Some((Side::A, _)) => circumstances().have_changed_since(then),
+        };
         let age_ms = millis(now.mono.saturating_duration_since(*ended));
         self.differing(shared, |_| true, true)
-            .or_else(|| (is_outdated || self.awaited.is_some()).then(|| not_compared(Some(age_ms))))
+            .or_else(|| (is_outdated || self.is_in_doubt()).then(|| not_compared(Some(age_ms))))
     }
 
     /// Returns the difference that waits for the operator, apart from keys that `only_in_other_store` reports.

@@ -51,7 +51,7 @@ pub struct MultiConfig {
     pub retry_min: Duration,
     /// The maximum retry delay. Default: 30 s.
     pub retry_max: Duration,
-    /// Whether a flip waits until the [`Gate`](crate::migration::Gate)s are open. Default: false.
+    /// Whether the steps of the runtime file wait for their [`Gate`](crate::migration::Gate)s. Default: true.
     pub require_parity: bool,
     /// The interval between comparisons of the secondary with the rings that this node has seen. Multiplied by six if
     /// the secondary is a remote server. Default: 5 s.
@@ -68,8 +68,10 @@ pub struct MultiConfig {
     /// Whether the node only observes the fleet's migration. The multi store then requests no write, and the mirror
     /// setting states whether the fleet is expected to mirror. The caller must submit no operation. Default: false.
     pub observer: bool,
-    /// Whether the node refuses writes to gossip while no member has a disk. Default: false.
+    /// Whether values in gossip must have a disk. Default: false.
     pub needs_disk: bool,
+    /// Whether the node is in development mode, where writes to gossip need no disk. Default: false.
+    pub is_development: bool,
     /// Whether the old store is being retired. Default: false.
     pub teardown: bool,
     /// Whether the backfill reads each key back and compares it before counting it as copied. Default: true.
@@ -106,7 +108,7 @@ impl Default for MultiConfig {
             last_primary: None,
             retry_min: Duration::from_millis(250),
             retry_max: Duration::from_secs(30),
-            require_parity: false,
+            require_parity: true,
             parity_period: Duration::from_secs(5),
             in_flight: Duration::from_secs(10),
             restore_timeout: Duration::from_secs(10),
@@ -114,6 +116,7 @@ impl Default for MultiConfig {
             heartbeat_timeout: Duration::from_secs(60),
             observer: false,
             needs_disk: false,
+            is_development: false,
             teardown: false,
             verify_backfill: true,
             tombstone_ttl: Duration::from_secs(300),

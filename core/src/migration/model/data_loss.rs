@@ -28,6 +28,15 @@ pub fn has_disk(members: &[Arc<Member>]) -> bool {
     members.iter().any(|member| member.state != MemberState::Left && disk_of(member).is_some())
 }
 
+/// The objections of the gate `disks` to the two steps that it blocks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DiskObjections {
+    /// The objection to the flip.
+    pub flip: Option<Objection>,
+    /// The objection to the seal.
+    pub seal: Option<Objection>,
+}
+
 /// The evidence for the gate `disks`, on a node that holds values and has not turned `memberlist.durable` off.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskCheck<'a> {

@@ -7,8 +7,8 @@ use super::comparison::ParityReport;
 use super::config::RuntimeMulti;
 use super::config::side::Side;
 use super::corrections::Corrections;
+use super::data_loss::DiskObjections;
 use super::event::MigrationEvent;
-use super::objection::Objection;
 use super::order::{Removal, Retraction};
 use super::peers::Peer;
 use super::record::RecordUpdate;
@@ -197,8 +197,8 @@ pub enum Input {
     RestoreRequested,
     /// The store on this side refuses every conditional delete.
     LacksAtomicDelete(Side),
-    /// The objection of the gate `disks` to a flip of values, if there is one.
-    Disks(Option<Objection>),
+    /// The state of the gate `disks`.
+    Disks(DiskObjections),
     /// An operator resolved a difference between the stores.
     Resolved,
     /// The live gossip members, including this node.

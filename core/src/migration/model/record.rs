@@ -56,11 +56,19 @@ pub(crate) struct Report {
     /// The Unix second until which the node may have deletes queued for the secondary. Added in format 9.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deletes_until: Option<i64>,
+    /// When the node last started or began to mirror, if it has only flipped since. Added in format 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) mirrors_since: Option<i64>,
 }
 
 impl Report {
     pub(crate) fn has_left(&self) -> bool {
         self.since == LEFT
+    }
+
+    /// Returns a number that changes when the node starts, leaves or begins to mirror, but not when it flips.
+    fn mirror_run(&self) -> i64 {
+        self.mirrors_since.unwrap_or(self.since)
     }
 }
 
@@ -120,7 +128,7 @@ impl Record {
     /// Returns the change that marks a node as having left, or `None` if the node has no report.
     pub(crate) fn change_marking_left(&self, node: &str) -> Option<Self> {
         let last = self.nodes.get(node)?;
-        let report = Report { at: last.at.saturating_add(1), since: LEFT, ..*last };
+        let report = Report { at: last.at.saturating_add(1), since: LEFT, mirrors_since: None, ..*last };
         // A comparison that began earlier may have missed the node's last writes, so it must not resume repair.
         let stops = self.stops.saturating_add(self.is_stopped().into());
         Some(Self { nodes: [(node.to_owned(), report)].into(), stops, ..Self::default() })
@@ -130,7 +138,22 @@ impl Record {
         self.ticks.get(&store).copied().unwrap_or_default()
     }
 
-    /// Returns a number that changes with every recorded event that can make the stores differ.
+    /// Returns whether an event since the record `earlier` can have made the stores differ. Flips cannot, because the
+    /// nodes keep mirroring. Neither can the expiry of a report.
+    pub(crate) fn has_changed_since(&self, earlier: &Self) -> bool {
+        let is_new = |(node, report): (&String, &Report)| {
+            earlier.nodes.get(node).is_none_or(|last| last.mirror_run() != report.mirror_run())
+        };
+        self.changes != earlier.changes || self.nodes.iter().any(is_new)
+    }
+
+    /// Returns whether `node` is the one to find the stores equal, so that repair resumes after a return to `store`.
+    pub(crate) fn awaits_comparison_by(&self, node: &str, store: StoreName) -> bool {
+        let is_last = |own: &Report| self.present().all(|report| report.since <= own.since);
+        self.is_stopped() && self.all_read(store) && self.nodes.get(node).is_some_and(is_last)
+    }
+
+    /// Returns a number that changes with every recorded event.
     pub(crate) fn digest(&self) -> u64 {
         let nodes: Vec<_> = self.nodes.iter().map(|(id, report)| (id, report.since)).collect();
         digest(&(nodes, self.stops, self.changes))

@@ -27,11 +27,6 @@ impl RecordState {
         self.known.stops
     }
 
-    /// See [`Record::digest`].
-    pub(crate) fn digest(&self) -> u64 {
-        self.known.digest()
-    }
-
     /// Merges a record that was read from either store.
     pub(crate) fn learn(&mut self, record: &Value, now: Now) {
         if let Some(record) = record.downcast_ref() {

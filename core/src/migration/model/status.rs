@@ -66,6 +66,12 @@ pub struct MigrationStatus {
     pub parity: Option<ParitySummary>,
     /// The error from the last comparison, if it failed.
     pub parity_error: Option<String>,
+    /// The objection of a rollback to the application values, for this node's part in a guided migration.
+    #[serde(skip)]
+    pub(crate) unequal_values: Option<Objection>,
+    /// Whether the secondary is unreachable, for the same purpose.
+    #[serde(skip)]
+    pub(crate) secondary_fails: bool,
 }
 
 /// A summary of the last comparison of the stores.

@@ -31,8 +31,8 @@ pub struct Durable {
     pub(crate) waiting: bool,
     /// The first runtime configuration, while it waits for the migration record.
     pub(crate) first_runtime: Option<RuntimeMulti>,
-    /// Whether the runtime file has turned mirroring off, while some node still needs it to pass its gates.
-    pub(crate) is_mirror_ending: bool,
+    /// Whether the runtime file has the opposite of `mirror`, and that change must wait.
+    pub(crate) is_mirror_changing: bool,
     /// The target of a pending flip.
     pub(crate) pending: Option<Side>,
     /// For each ring and shard table, the merge of all values delivered to readers or acknowledged to writers.
@@ -104,7 +104,7 @@ impl Durable {
             flipped_at: 0,
             waiting: config.wait_for_runtime,
             first_runtime: None,
-            is_mirror_ending: false,
+            is_mirror_changing: false,
             pending: None,
             known: SharedMap::default(),
             corrections: Corrections::default(),
@@ -137,6 +137,11 @@ impl Durable {
     #[must_use]
     pub fn is_queued(&self, side: Side, key: &str) -> bool {
         self.outbox[side.index()].contains(key)
+    }
+
+    /// Returns the target of the pending flip, or else the primary.
+    pub(crate) fn heads_for(&self) -> Side {
+        self.pending.unwrap_or(self.primary)
     }
 
     /// Returns the number of queued keys in both outboxes.

@@ -207,6 +207,11 @@ impl Outbox {
         self.outage.as_deref().or_else(|| self.entries.get(key)?.refusal.as_deref())
     }
 
+    /// Returns whether the store failed to respond to the last attempt.
+    pub(crate) const fn has_outage(&self) -> bool {
+        self.outage.is_some()
+    }
+
     /// Returns whether the store is reachable, and the oldest write only waits to be confirmed by the other store.
     pub(crate) fn waits_for_source(&self) -> bool {
         let oldest = self.oldest.first().and_then(|((_, key), _)| self.entries.get(key));

@@ -52,6 +52,8 @@ impl Facts<'_> {
                 replica_set_delta: report.replica_set_delta,
             }),
             parity_error: self.parity.error.clone().or_else(|| self.sweep.error()),
+            unequal_values: self.unequal_values(now),
+            secondary_fails: self.secondary_fails(),
         }
     }
 }

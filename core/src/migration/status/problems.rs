@@ -24,7 +24,7 @@ impl Facts<'_> {
             self.mirror_behind(now),
             self.values_differ(),
             self.flipped_node_missing(now),
-            self.flip_blocked(now),
+            self.flip_blocked(now).or_else(|| self.mirror_change_blocked(now)),
         ];
         of_stores
             .into_iter()
@@ -69,6 +69,20 @@ impl Facts<'_> {
             overrides.join(" ")
         );
         Some(MigrationProblem { code: MigrationFault::FlipBlocked, subject: flip.to.to_string(), text })
+    }
+
+    /// Reports a gate that keeps the runtime file from turning the mirror on or off. Such a gate does not open by itself.
+    fn mirror_change_blocked(&self, now: Now) -> Option<MigrationProblem> {
+        let gate = self.held_mirror_change(now)?;
+        let other = self.shared.other_name();
+        let text = format!(
+            "the runtime file turns the mirror to {other} {}, but this node waits: {}. To change it anyway, which can \
+             lose data, run `annulus migrate override '{}=REASON'`",
+            if self.shared.durable.mirror { "off" } else { "on" },
+            gate.reason,
+            gate.name
+        );
+        Some(MigrationProblem { code: MigrationFault::FlipBlocked, subject: other.to_string(), text })
     }
 
     fn values_differ(&self) -> Option<MigrationProblem> {

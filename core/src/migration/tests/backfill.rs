@@ -111,7 +111,7 @@ fn write_acknowledged_but_not_stored_is_resent_with_backoff() {
 
 #[test]
 fn left_instances_dropped_by_the_old_store_do_not_block_rollback() {
-    let (mut bench, mut stores) = mirroring(false);
+    let (mut bench, mut stores) = mirroring();
     stores.drops_tombstones = Some(Side::A);
     bench.runtime(super::world::to(StoreName::MEMBERLIST));
     stores.work(&mut bench);

@@ -305,7 +305,7 @@ fn mirror_write_for_a_key_absent_from_both_stores_is_dropped_and_reported() {
 fn key_only_in_the_new_primary_is_copied_back_only_if_it_persists() {
     let mut bench = Harness::new();
     bench.runtime(mirror(true));
-    bench.runtime(to(StoreName::MEMBERLIST));
+    bench.commit_flip(StoreName::MEMBERLIST);
     assert_eq!(bench.view().primary, Side::B);
     let (list, ..) = bench.tasks().pop().unwrap();
     bench.task_done(list, Ok(TaskResult::Keys(vec!["ring".into()])));
@@ -330,7 +330,7 @@ fn key_only_in_the_new_primary_is_copied_back_only_if_it_persists() {
 fn settling() -> Harness {
     let mut bench = Harness::new();
     bench.runtime(mirror(true));
-    bench.runtime(to(StoreName::MEMBERLIST));
+    bench.commit_flip(StoreName::MEMBERLIST);
     answer(&mut bench);
     bench
 }

@@ -13,6 +13,9 @@ use crate::swim::Mirroring;
 
 const ON: PeerKind = PeerKind::Reports(Mirroring::On);
 
+/// The seconds until the stores have been compared again after a change of the fleet.
+const COMPARISON: u64 = 2;
+
 /// Returns gossip members with these names, each of which reports that its mirror is on.
 pub(crate) fn mirroring_peers(names: impl IntoIterator<Item = impl Into<String>>) -> Vec<Peer> {
     names.into_iter().map(|name| Peer { name: name.into(), ip: None, kind: ON }).collect()
@@ -137,7 +140,7 @@ impl Scenario {
 fn a_healthy_fleet_is_safe_after_one_heartbeat_and_stays_safe() {
     let mut scenario = Scenario::new(MultiConfig::default());
     assert_eq!(scenario.blocking(), "heartbeats unknown");
-    scenario.run(5);
+    scenario.run(5 + COMPARISON);
     for _ in 0..200 {
         assert_eq!(scenario.blocking(), "");
         scenario.run(1);
@@ -148,11 +151,11 @@ fn a_healthy_fleet_is_safe_after_one_heartbeat_and_stays_safe() {
 fn a_missing_member_is_named_although_a_reader_makes_up_the_count() {
     let mut scenario = Scenario::new(MultiConfig::default());
     scenario.set_kind_of_c(None);
-    scenario.run(10);
+    scenario.run(10 + COMPARISON);
     assert_eq!(scenario.blocking(), "members closed, mirroring unknown");
     assert_eq!(scenario.reason("members"), "1 live instance is not in the gossip cluster: c");
     scenario.writers = [vec!["a", "b"], vec!["a", "b"]];
-    scenario.run(60);
+    scenario.run(60 + COMPARISON);
     assert_eq!(scenario.blocking(), "", "a dead instance needs no member");
 }
 
@@ -179,7 +182,7 @@ fn one_copy_by_another_node_is_no_evidence_for_a_member_that_cannot_report() {
     scenario.run(20);
     assert_eq!(scenario.blocking(), "heartbeats closed, mirroring unknown");
     scenario.writers[1].push("c");
-    scenario.run(10);
+    scenario.run(10 + COMPARISON);
     assert_eq!(scenario.blocking(), "mirroring unknown");
 }
 
@@ -200,7 +203,7 @@ fn each_member_must_report_that_it_mirrors() {
 #[test]
 fn unmirrored_keys_are_unknown_and_an_outage_keeps_the_last_listing() {
     let mut scenario = Scenario::new(MultiConfig { shared_prefix: Some(String::new()), ..MultiConfig::default() });
-    scenario.run(5);
+    scenario.run(5 + COMPARISON);
     assert_eq!(scenario.blocking(), "prefix unknown");
     let store = StoreName::CONSUL;
     scenario.input(Input::Unmirrored { store, keys: Ok(vec!["distributor".into()]) });
@@ -213,7 +216,7 @@ fn unmirrored_keys_are_unknown_and_an_outage_keeps_the_last_listing() {
 
 #[test]
 fn require_parity_waits_for_heartbeats_but_not_for_gates_that_need_an_override() {
-    let config = MultiConfig { require_parity: true, shared_prefix: Some(String::new()), ..MultiConfig::default() };
+    let config = MultiConfig { shared_prefix: Some(String::new()), ..MultiConfig::default() };
     let mut scenario = Scenario::new(config);
     scenario.set_kind_of_c(Some(PeerKind::Foreign));
     scenario.writers[1].pop();
@@ -231,6 +234,7 @@ fn require_parity_waits_for_heartbeats_but_not_for_gates_that_need_an_override()
 fn without_gossip_heartbeats_are_the_only_evidence() {
     let mut scenario = Scenario::new(MultiConfig { secondary: StoreName::ETCD, ..MultiConfig::default() });
     scenario.input(Input::Members(Vec::new()));
+    scenario.run(COMPARISON);
     assert_eq!(scenario.blocking(), "heartbeats unknown");
     scenario.run(15);
     assert_eq!(scenario.blocking(), "");

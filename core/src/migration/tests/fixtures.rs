@@ -6,9 +6,9 @@ use std::sync::Arc;
 use super::super::*;
 use super::rules::Harness;
 use super::stores::Stores;
-use super::world::{mirror, secs};
+use super::world::{mirror, secs, to};
 use crate::clock::Now;
-use crate::kv::Value;
+use crate::kv::{StoreName, Value};
 use crate::ring::{Desc, Instance, InstanceState};
 
 /// A step limit that no terminating test reaches.
@@ -68,8 +68,8 @@ pub(super) fn closed(bench: &Harness) -> Vec<Cow<'static, str>> {
 
 /// Sets up a node with the mirror on. The primary holds a ring of three instances, which the node has already seen and
 /// copied to the secondary.
-pub(super) fn mirroring(require_parity: bool) -> (Harness, Stores) {
-    let mut bench = Harness::comparing(MultiConfig { require_parity, ..MultiConfig::default() }, Now::read());
+pub(super) fn mirroring() -> (Harness, Stores) {
+    let mut bench = Harness::comparing(MultiConfig::default(), Now::read());
     let mut stores = Stores::default();
     let value = ring(&["a", "k", "x"], bench.now);
     stores.put(Side::A, "ring", &value);
@@ -77,6 +77,15 @@ pub(super) fn mirroring(require_parity: bool) -> (Harness, Stores) {
     bench.input(Input::Members(super::evidence::mirroring_peers(["a", "k", "x"])));
     bench.runtime(mirror(true));
     stores.work(&mut bench);
+    (bench, stores)
+}
+
+/// Like [`mirroring`], after the node's flip.
+pub(super) fn flipped() -> (Harness, Stores) {
+    let (mut bench, mut stores) = mirroring();
+    bench.runtime(to(StoreName::MEMBERLIST));
+    stores.work(&mut bench);
+    assert_eq!(bench.view().primary, Side::B);
     (bench, stores)
 }
 

@@ -5,7 +5,7 @@ use rand::RngExt as _;
 
 use super::super::*;
 use super::map::Map;
-use super::scenarios::{STATIC, fleet};
+use super::scenarios::{STATIC, config, fleet, fleet_with};
 use super::world::{Fault, RING, UserOp, World, millis, mirror, secs, to};
 use crate::kv::StoreName;
 use crate::test_support::seeds::{assert_total, repetitions, seeds};
@@ -100,10 +100,15 @@ fn fleet_migrates_under_faults_without_losing_an_acknowledged_write() {
     );
 }
 
+/// Builds a fleet with `require_parity` off, which flips even without the mirror.
+fn ungated(seed: u64, nodes: usize, fault: Fault) -> World {
+    fleet_with(seed, nodes, fault, &MultiConfig { require_parity: false, ..config() }, secs(5))
+}
+
 /// Runs a flip with the mirror off. Data then reaches gossip only because each node carries over its known values when
 /// it flips.
 pub(super) fn plain_swap(seed: u64, fault: Fault) -> World {
-    let mut world = fleet(seed, 4, fault);
+    let mut world = ungated(seed, 4, fault);
     let skew = [0, 10, 100, 600][(seed % 4) as usize];
     for n in 0..4 {
         let at = secs(30) + millis(if skew == 0 { 0 } else { world.rng.random_range(0..=skew * 1000) });
@@ -174,7 +179,7 @@ fn a_dead_secondary_never_delays_or_fails_a_write() {
 #[test]
 fn flip_to_a_dead_store_stays_pending_with_a_reason_and_keeps_serving() {
     for seed in seeds(0..20) {
-        let mut world = fleet(seed, 3, Fault::None);
+        let mut world = ungated(seed, 3, Fault::None);
         world.late_permille = 0;
         world.run_until(secs(20));
         world.nodes[1].replica.down = true;

@@ -21,7 +21,7 @@ fn problem_codes(bench: &Harness) -> Vec<MigrationFault> {
 
 /// Sets up mirroring from Consul to gossip, with a key that was written once and that this node has seen.
 fn with_seen_key() -> (Harness, Stores) {
-    let (mut bench, mut stores) = mirroring(true);
+    let (mut bench, mut stores) = mirroring();
     stores.put(Side::A, "once", &once());
     bench.input(Input::Delivered { key: "once".into(), side: Side::A, value: Some(once()) });
     (0..3).for_each(|_| compare_until_settled(&mut bench, &mut stores));
@@ -116,7 +116,7 @@ fn refusing(bench: &mut Harness, stores: &mut Stores, refuses: Side) {
 
 #[test]
 fn failing_mirror_is_reported_with_its_error_until_it_catches_up() {
-    let (mut bench, mut stores) = mirroring(false);
+    let (mut bench, mut stores) = mirroring();
     bench.runtime(to(StoreName::MEMBERLIST));
     stores.work(&mut bench);
     bench.wait(secs(40));

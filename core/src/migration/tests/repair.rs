@@ -117,7 +117,7 @@ fn a_flip_stops_repair_until_all_nodes_are_back_and_the_stores_are_equal() {
     pair.nodes[1].runtime(to(StoreName::ETCD));
     pair.put(Side::B, "k", "yz");
     pair.assert_undecided("xy/yz");
-    pair.nodes[1].runtime(to(StoreName::CONSUL));
+    pair.nodes[1].commit_flip(StoreName::CONSUL);
     pair.assert_undecided("xy/yz");
     pair.restart();
     pair.assert_undecided("xy/yz");
@@ -192,8 +192,7 @@ fn a_node_that_starts_skips_the_gates_only_if_another_has_flipped() {
         pair.nodes[0].runtime(to(fleet));
         pair.put(Side::B, "k2", "f");
         pair.run(5);
-        let config =
-            MultiConfig { require_parity: true, wait_for_runtime: true, ..pair.nodes[1].core.shared.config.clone() };
+        let config = MultiConfig { wait_for_runtime: true, ..pair.nodes[1].core.shared.config.clone() };
         pair.nodes[1] = Harness::comparing(config, pair.nodes[0].now);
         pair.nodes[1].runtime(RuntimeMulti { primary: Some(StoreName::ETCD), mirror_enabled: Some(true) });
         pair.run(60);
@@ -271,6 +270,7 @@ fn a_fleet_that_leaves_and_is_replaced_on_the_other_store_has_flipped() {
     pair.put(Side::B, "k", "xyz");
     let config = MultiConfig { own: "c".into(), wait_for_runtime: true, ..pair.nodes[0].core.shared.config.clone() };
     pair.nodes[0] = Harness::comparing(config, pair.nodes[0].now);
+    pair.nodes[0].core.set_guided(true);
     pair.nodes[0].runtime(RuntimeMulti { primary: Some(StoreName::ETCD), mirror_enabled: Some(true) });
     pair.assert_undecided("xy/xyz");
 }

@@ -61,6 +61,7 @@ fn a_flip_and_a_shutdown_run_the_waiting_retractions_first() {
             node.view().primary == Side::B || node.out.iter().any(|one| matches!(one, Output::Drained))
         };
         discard(&mut node, counter());
+        node.core.set_guided(true);
         node.input(input);
         assert!(!has_ended(&node));
         node.task_done(started(&node).unwrap(), Ok(TaskResult::Done));
@@ -78,7 +79,7 @@ fn a_retraction_does_not_block_a_flip_from_a_failed_store() {
     node.task_done(node.tasks()[0].0, Ok(TaskResult::Value(None)));
     assert!(node.core.gates(node.now + secs(3)).iter().any(|gate| gate.name == "outbox" && gate.open));
 
-    node.runtime(to(StoreName::MEMBERLIST));
+    node.commit_flip(StoreName::MEMBERLIST);
     node.task_done(started(&node).unwrap(), Err(StoreError::Aborted("Consul is down".into())));
     assert_eq!(node.view().primary, Side::B);
 }
@@ -185,7 +186,7 @@ fn an_undecided_write_is_kept_later_and_reaches_gossip_although_the_node_has_fli
     write(&mut node, &written);
     node.task_done(node.tasks()[0].0, Ok(TaskResult::Value(Some(removal.clone()))));
     node.task_done(started(&node).unwrap(), Ok(TaskResult::Undecided));
-    node.runtime(to(StoreName::MEMBERLIST));
+    node.commit_flip(StoreName::MEMBERLIST);
     assert_eq!(node.view().primary, Side::B);
     node.wait(secs(9));
     assert_eq!(started(&node), None);

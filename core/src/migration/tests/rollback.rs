@@ -10,7 +10,7 @@ use crate::kv::{StoreError, StoreName};
 
 #[test]
 fn gated_flip_is_held_with_a_reason_and_proceeds_when_the_gates_open() {
-    let (mut bench, mut stores) = mirroring(true);
+    let (mut bench, mut stores) = mirroring();
     stores.put(Side::B, "ring", &ring(&["a"], bench.now));
     bench.wait(secs(5));
     stores.work(&mut bench);
@@ -34,7 +34,7 @@ fn gated_flip_is_held_with_a_reason_and_proceeds_when_the_gates_open() {
 
 #[test]
 fn gated_flip_proceeds_with_the_primary_down_if_the_secondary_has_all_known_data() {
-    let (mut bench, mut stores) = mirroring(true);
+    let (mut bench, mut stores) = mirroring();
     // The primary stops responding. The comparison needs only the secondary.
     bench.wait(secs(5));
     stores.work(&mut bench);
@@ -51,7 +51,7 @@ fn gated_flip_proceeds_with_the_primary_down_if_the_secondary_has_all_known_data
 
 #[test]
 fn rollback_is_safe_while_the_old_store_is_mirrored_and_stale_otherwise() {
-    let (mut bench, mut stores) = mirroring(false);
+    let (mut bench, mut stores) = mirroring();
     assert_eq!(bench.core.rollback(bench.now), Rollback::Safe, "rollback is trivially safe before the flip");
     bench.runtime(to(StoreName::MEMBERLIST));
     stores.work(&mut bench);

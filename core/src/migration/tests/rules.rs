@@ -57,6 +57,11 @@ impl Harness {
         Self::with(MultiConfig::default())
     }
 
+    /// Creates a harness with `require_parity` off, which flips even without the mirror.
+    pub(super) fn ungated() -> Self {
+        Self::with(MultiConfig { require_parity: false, ..MultiConfig::default() })
+    }
+
     /// Creates a harness whose mirror is on and whose backfill has completed without finding any keys.
     pub(super) fn dual() -> Self {
         let mut bench = Self::new();
@@ -89,6 +94,12 @@ impl Harness {
 
     pub(super) fn runtime(&mut self, runtime: RuntimeMulti) {
         self.input(Input::RuntimeLoaded(runtime));
+    }
+
+    /// Starts a flip that a guided migration has committed. The node's gates may have closed since.
+    pub(super) fn commit_flip(&mut self, store: StoreName) {
+        self.core.set_guided(true);
+        self.runtime(to(store));
     }
 
     pub(super) fn task_done(&mut self, id: TaskId, result: Result<TaskResult, StoreError>) {

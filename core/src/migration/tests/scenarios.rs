@@ -75,7 +75,7 @@ pub(crate) fn fleet(seed: u64, nodes: usize, fault: Fault) -> World {
     fleet_with(seed, nodes, fault, &config(), secs(5))
 }
 
-fn fleet_with(seed: u64, nodes: usize, fault: Fault, config: &MultiConfig, heartbeat: Duration) -> World {
+pub(super) fn fleet_with(seed: u64, nodes: usize, fault: Fault, config: &MultiConfig, heartbeat: Duration) -> World {
     let mut world = World::new(seed, nodes, fault, config);
     world.late_permille = 20;
     world.stale_permille = 100;

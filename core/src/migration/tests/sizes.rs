@@ -287,6 +287,8 @@ fn phase_and_gate_events_are_emitted_only_on_change() {
         bench.wait(secs(2));
         opened.extend(changes(&mut bench));
     }
+    // The new members also cause a new comparison.
+    opened.retain(|(gate, ..)| gate != "parity");
     let opened: Vec<_> = opened.into_iter().map(|(gate, _, reason)| (gate, reason)).collect();
     assert_eq!(opened.len(), 2);
     assert_eq!(opened[0], ("members".to_owned(), "every live instance is a gossip member (3 members)".to_owned()));

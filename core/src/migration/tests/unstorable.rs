@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::super::*;
 use super::map::Map;
 use super::rules::Harness;
-use super::world::{mirror, secs, to};
+use super::world::{mirror, secs};
 use crate::kv::{StoreError, StoreName};
 
 const BAD: &str = "values/a//b";
@@ -101,7 +101,7 @@ fn existing_unstorable_key_is_not_queued_and_blocks_the_flip_until_deleted() {
     }
 
     // A flip would hide the key from callers that have read it, so the flip reports a blocker until the key is gone.
-    bench.runtime(to(StoreName::CONSUL));
+    bench.commit_flip(StoreName::CONSUL);
     assert!(bench.emitted(|event| matches!(event, MigrationEvent::FlipHeld { reason, .. } if reason.contains(BAD))));
     op(&mut bench, BAD, OpKind::Delete);
     bench.input(Input::OpDone { id: OpId(7), side: Side::A, result: Ok(OpEffect::Deleted) });

@@ -7,7 +7,7 @@ use super::super::values::{Difference, Edit, Overwrite, still_valid, with_leftov
 use super::super::*;
 use super::rules::Harness;
 use super::stores::Stores;
-use super::world::{millis, secs, to};
+use super::world::{millis, secs};
 use crate::clock::Now;
 use crate::kv::{Counter, LwwRegister, LwwSet, MergeMap, StoreError, StoreName, Value, Writer};
 
@@ -96,7 +96,7 @@ fn a_write_as_old_as_a_tombstone_waits_for_its_source_until_a_flip_needs_it() {
     node.wait(secs(300));
     let [(id, Side::B, Task::Resend { must_check: true, .. })] = node.tasks()[..] else { panic!("{:?}", node.out) };
     node.task_done(id, Err(StoreError::Aborted("down".into())));
-    node.runtime(to(StoreName::MEMBERLIST));
+    node.commit_flip(StoreName::MEMBERLIST);
     assert!(matches!(node.tasks()[..], [(_, Side::B, Task::Resend { must_check: false, .. })]), "{:?}", node.out);
     assert!(node.emitted(|event| event.name() == "old_write_sent"));
 }
@@ -124,7 +124,7 @@ fn a_failed_write_is_mirrored_only_if_the_primary_has_it() {
 fn a_write_after_a_flip_waits_for_the_earlier_writes_of_its_key() {
     let mut node = Harness::dual();
     assert!(begin(&mut node, 1));
-    node.runtime(to(StoreName::MEMBERLIST));
+    node.commit_flip(StoreName::MEMBERLIST);
     assert!(!begin(&mut node, 2));
     node.done(Side::A, Ok(OpEffect::Written(mixed(&[(2, 0)], node.now))));
     assert!(!runs(&node));

@@ -7,10 +7,10 @@ use std::time::Duration;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use annulus_core::kv::beacons::BEACONS_KEY;
 use annulus_core::kv::gossip::durability::Primary;
-use annulus_core::kv::{StoreError, StoreKind};
-use annulus_core::migration::data_loss::DiskCheck;
+use annulus_core::kv::{StoreError, StoreKind, StoreName};
+use annulus_core::migration::data_loss::{DiskCheck, DiskObjections};
 use annulus_core::migration::procedures::Host as _;
-use annulus_core::migration::{Input, Peer, Side, TableKey, lacks_atomic_delete};
+use annulus_core::migration::{Input, MultiConfig, Objection, Peer, Side, TableKey, lacks_atomic_delete};
 use annulus_core::swim::Mirroring;
 
 use super::Mirror;
@@ -24,20 +24,16 @@ const LIST_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) const GUIDE_KEYS: &str = "annulus-migration/";
 
 impl Mirror {
-    /// Passes the live members to the core if they changed.
+    /// Passes the state of the gate `disks` to the core, and the live members if they changed.
     pub(super) fn update_members(&mut self, ctx: &mut Context<Self>) {
         let Some(members) = self.shared.members.as_ref().map(|members| members.load_full()) else { return };
+        let MultiConfig { primary, secondary, .. } = self.shared.config;
+        let disks = DiskObjections {
+            flip: self.shared.disk_objection(primary, secondary, false),
+            seal: self.shared.disk_objection(primary, secondary, true),
+        };
+        self.core.handle(self.shared.env.now(), Input::Disks(disks));
         if self.members.replace(members.clone()).is_none_or(|before| !Arc::ptr_eq(&before, &members)) {
-            if self.shared.config.needs_disk {
-                let check = DiskCheck {
-                    members: &members.list,
-                    from: self.shared.config.primary,
-                    to: self.shared.config.secondary,
-                    has_flipped: false,
-                    is_development: false,
-                };
-                self.input(Input::Disks(check.objection()), ctx);
-            }
             self.input(Input::Members(Peer::live(&members.list)), ctx);
         }
     }
@@ -97,6 +93,16 @@ impl Mirror {
 }
 
 impl MirrorShared {
+    /// Evaluates the gate `disks` for the flip from `from` to `to`, or for the seal if that flip is over.
+    pub(crate) fn disk_objection(&self, from: StoreName, to: StoreName, has_flipped: bool) -> Option<Objection> {
+        if !self.config.needs_disk || !self.gossip.as_ref()?.contents.has_values() {
+            return None;
+        }
+        let members = self.members.as_ref()?.load();
+        let is_development = self.config.is_development;
+        DiskCheck { members: &members.list, from, to, has_flipped, is_development }.objection()
+    }
+
     /// Lists the keys under `kv.prefix` in the store `side`, keeping only those that this node neither mirrors nor
     /// compares.
     pub(crate) async fn unmirrored_keys(&self, side: Side) -> Result<Vec<String>, StoreError> {

@@ -39,7 +39,9 @@ impl Fixture {
     fn new(mirror_enabled: bool) -> Self {
         let config = MultiConfig { mirror_enabled, ..MultiConfig::default() };
         let now = Now::read();
-        let core = MultiCore::new(config.clone(), now);
+        let mut core = MultiCore::new(config.clone(), now);
+        // A guided flip can begin before the gate `parity` has noticed a removal.
+        core.set_guided(true);
         let watch = MonotonicWatch::new(core.view(), config.tombstone_ttl);
         let stores = [Some(Value::new(Desc::default())), None];
         Self { core, watch, now, stores, down: [false; 2], paused: [None, None], shown: None, primary_reads: 0 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::migration::model::comparison::{ParityReport, ValueParity};
+use crate::migration::model::record::Record;
 
 /// The keys that one sweep found, and their lasting differences.
 #[derive(Debug, Default)]
@@ -67,6 +68,16 @@ impl Findings {
         self.keys[0].max(self.keys[1])
     }
 
+    /// Returns whether the stores held the same data.
+    pub(crate) fn is_equal(&self) -> bool {
+        self.differing.is_empty() && self.unreadable.is_empty()
+    }
+
+    /// Returns whether the stores held the same application values.
+    pub(crate) fn has_equal_values(&self) -> bool {
+        self.differing.values().all(|finding| finding.is_membership) && self.unreadable.is_empty()
+    }
+
     /// Returns the differing keys that `wanted` selects.
     pub(crate) fn select(&self, wanted: impl Fn(&Finding) -> bool) -> impl Iterator<Item = &str> {
         self.differing.iter().filter(move |(_, finding)| wanted(finding)).map(|(key, _)| &**key)
@@ -89,14 +100,25 @@ impl Findings {
 }
 
 /// The state of the fleet under which the stores were compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) struct Circumstances {
-    /// Covers the migration record and the live nodes.
-    pub(crate) digest: u64,
+    pub(crate) record: Arc<Record>,
+    /// The digest of the live instances and members.
+    pub(crate) live: u64,
     /// Whether there is evidence that every live instance mirrors.
     pub(crate) all_mirror: bool,
     /// The number of live nodes.
     pub(crate) nodes: usize,
     /// Whether every node that may write a value would have recorded its flip.
     pub(crate) all_report: bool,
+}
+
+impl Circumstances {
+    /// Returns whether stores that were equal under the `earlier` circumstances may differ now.
+    pub(crate) fn have_changed_since(&self, earlier: &Self) -> bool {
+        self.live != earlier.live
+            || self.all_mirror != earlier.all_mirror
+            || self.all_report != earlier.all_report
+            || self.record.has_changed_since(&earlier.record)
+    }
 }

@@ -31,7 +31,7 @@ impl Requester {
             Self::Restore | Self::Backfill => 16,
             Self::Parity | Self::Sweep | Self::Repair => 8,
             Self::Unconfirmed | Self::Sizes | Self::AfterCrash => 4,
-            // These need no limit. `Flip` makes at most one request per prefix, the others one per ring or store.
+            // These need no limit. `Flip` makes at most two requests per prefix, the others one per ring or store.
             Self::Startup | Self::Record | Self::Flip | Self::Removals | Self::StoreMismatch | Self::Heartbeats => {
                 usize::MAX
             }
@@ -60,8 +60,7 @@ pub(crate) enum Job {
     /// Reads the migration record in gossip, between visits.
     Lookout,
     Restore(RestoreJob),
-    /// Lists the old primary's keys under a prefix.
-    Flip(String),
+    Flip(FlipJob),
     Removals(RemovalsJob),
     /// Checks the outcome of a change that got no response.
     Unconfirmed(Arc<str>),
@@ -128,6 +127,15 @@ pub(crate) enum RestoreJob {
     PrimaryValue(Arc<str>),
     /// Lists the primary's keys.
     PrimaryKeys(String),
+}
+
+/// A store request made by a pending flip.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FlipJob {
+    /// Reads the migration record in the new primary.
+    Record,
+    /// Lists a store's keys under a prefix.
+    List(Side, String),
 }
 
 /// A read of a ring whose entries the primary may have removed.

@@ -33,6 +33,8 @@ fn agreement(seed: u64, tally: &mut Stats) -> Result<(), String> {
         fleet.plan_changes(kinds);
         fleet.plan_faults(kinds);
         fleet.run(OVER_WITHIN + 2 * HEARTBEAT_TIMEOUT);
+        let has_flipped = fleet.running().any(|(_, process)| process.wired.is_some() && process.primary == Side::B);
+        tally.flips += u64::from(has_flipped && step == (Side::B, true));
         compare(&mut fleet).map_err(|why| format!("at {:?}, (primary, mirror) = {step:?}: {why}", fleet.at))
     });
     tally.add(&fleet.tally);
@@ -67,5 +69,5 @@ fn compare(fleet: &mut Fleet) -> Result<(), String> {
 #[test]
 fn wired_nodes_agree_with_plain_readers_of_their_primary() {
     let tally = check("agreement", 20, agreement);
-    assert_total!(tally.count("comparisons") > 0);
+    assert_total!(tally.count("comparisons") > 0 && tally.flips >= 10, "{} runs flipped", tally.flips);
 }

@@ -60,6 +60,8 @@ impl Fleet {
             let config = MultiConfig { own: format!("n{node}"), ..world.config.clone() };
             let mut core = MultiCore::new(config, world.now());
             core.shared.policy = Arc::new(Without(without));
+            // Like canaries, the nodes flip and return at any moment.
+            core.set_guided(true);
             core
         };
         let cores = (0..NODES).map(core).collect();

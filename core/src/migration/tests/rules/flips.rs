@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn flip_carries_over_known_values_before_swapping_the_primary() {
-    let mut bench = Harness::new();
+    let mut bench = Harness::ungated();
     bench.deliver(Side::A, delta("a"));
     bench.runtime(to(StoreName::MEMBERLIST));
     let (id, side, sent) = bench.join();
@@ -20,7 +20,7 @@ fn flip_carries_over_known_values_before_swapping_the_primary() {
 
 #[test]
 fn writes_during_the_carry_over_are_carried_over_too() {
-    let mut bench = Harness::new();
+    let mut bench = Harness::ungated();
     bench.deliver(Side::A, delta("a"));
     bench.runtime(to(StoreName::MEMBERLIST));
     let id = bench.join().0;
@@ -37,7 +37,7 @@ fn writes_during_the_carry_over_are_carried_over_too() {
 
 #[test]
 fn key_first_read_during_the_flip_stays_visible() {
-    let mut bench = Harness::new();
+    let mut bench = Harness::ungated();
     bench.runtime(to(StoreName::MEMBERLIST));
     assert_eq!(bench.view().primary, Side::B, "there was nothing to carry over");
     let late = bench.core.read(bench.now, &key(), Side::A, Some(delta("a"))).unwrap();
@@ -50,15 +50,32 @@ fn key_first_read_during_the_flip_stays_visible() {
     assert!(bench.read(None).is_none(), "absence counts after the carry-over");
 }
 
-/// Returns a mirroring core that has a value for the key and has started a flip. Also returns the ID of its pending
-/// request to the old primary.
-fn surveying() -> (Harness, TaskId) {
+/// Returns a mirroring core that has a value for the key and has started a flip, with its listings of both stores.
+fn listing() -> (Harness, [TaskId; 2]) {
     let mut bench = Harness::dual();
     bench.deliver(Side::A, delta("a"));
-    bench.runtime(to(StoreName::MEMBERLIST));
-    let [(id, Side::A, Task::List { .. })] = bench.tasks()[..] else { panic!("{:?}", bench.tasks()) };
+    bench.commit_flip(StoreName::MEMBERLIST);
+    let [(old, Side::A, Task::List { .. }), (new, Side::B, Task::List { .. })] = bench.tasks()[..] else {
+        panic!("{:?}", bench.tasks())
+    };
     assert_eq!(bench.view().phase, Phase::Flipping);
-    (bench, id)
+    (bench, [old, new])
+}
+
+/// Like `listing`, after the new primary has turned out to lack the key. Returns the listing of the old primary.
+fn surveying() -> (Harness, TaskId) {
+    let (mut bench, [old, new]) = listing();
+    bench.task_done(new, Ok(TaskResult::Keys(Vec::new())));
+    (bench, old)
+}
+
+#[test]
+fn the_old_primary_is_not_awaited_if_the_new_one_has_all_known_keys() {
+    let (mut bench, [_, new]) = listing();
+    bench.task_done(new, Ok(TaskResult::Keys(vec![key().to_string()])));
+    let joined = bench.join().0;
+    bench.task_done(joined, Ok(TaskResult::Done));
+    assert_eq!(bench.view().primary, Side::B);
 }
 
 #[test]
@@ -86,9 +103,8 @@ fn an_old_primary_that_does_not_answer_does_not_hold_up_the_flip() {
 
 #[test]
 fn keys_delivered_during_the_old_primary_listing_are_carried_over() {
-    let (mut bench, id) = surveying();
+    let (mut bench, _) = surveying();
     bench.deliver(Side::A, delta("b"));
-    bench.task_done(id, Ok(TaskResult::Keys(vec![])));
     assert_eq!(bench.join().2.0.len(), 2);
 }
 
@@ -104,7 +120,7 @@ fn key_listing_continues_when_mirroring_is_disabled_midway() {
 
 #[test]
 fn busy_node_flips_despite_continuous_updates() {
-    let mut bench = Harness::new();
+    let mut bench = Harness::ungated();
     bench.deliver(Side::A, delta("0"));
     bench.runtime(to(StoreName::MEMBERLIST));
     for round in 1..10 {
@@ -121,7 +137,7 @@ fn busy_node_flips_despite_continuous_updates() {
 
 /// A core that has flipped while a write was in flight on A.
 fn flipped_in_flight() -> Harness {
-    let mut bench = Harness::new();
+    let mut bench = Harness::ungated();
     bench.op(OpKind::Cas);
     bench.runtime(to(StoreName::MEMBERLIST));
     assert_eq!(bench.view().primary, Side::B);
@@ -150,7 +166,7 @@ fn write_rejected_by_the_new_primary_fails_and_stays_in_the_outbox() {
 
 #[test]
 fn a_deletion_that_finishes_on_the_old_primary_is_in_the_new_one_before_it_is_acknowledged() {
-    let mut bench = Harness::new();
+    let mut bench = Harness::ungated();
     bench.op(OpKind::Delete);
     bench.runtime(to(StoreName::MEMBERLIST));
     bench.done(Side::A, Ok(OpEffect::Deleted));
@@ -192,7 +208,7 @@ fn an_operation_that_hangs_on_the_old_primary_runs_on_the_new_one_after_a_while(
 
 #[test]
 fn reverting_a_pending_flip_cancels_it() {
-    let mut bench = Harness::new();
+    let mut bench = Harness::ungated();
     bench.deliver(Side::A, delta("a"));
     bench.runtime(to(StoreName::MEMBERLIST));
     let id = bench.join().0;
@@ -218,7 +234,7 @@ fn write_waiting_for_the_new_primary_completes_when_the_flip_is_reverted() {
 
 #[test]
 fn late_value_from_the_old_primary_is_joined_into_the_new_one() {
-    let mut bench = Harness::new();
+    let mut bench = Harness::ungated();
     bench.runtime(to(StoreName::MEMBERLIST));
     bench.deliver(Side::A, delta("late"));
     assert_eq!((bench.join().1, bench.join().2), (Side::B, map("late")));
@@ -226,7 +242,7 @@ fn late_value_from_the_old_primary_is_joined_into_the_new_one() {
 
 /// Returns a core that flipped while waiting for side A to respond to a write whose delta was already recorded.
 fn flipped_with_intent() -> Harness {
-    let mut bench = Harness::new();
+    let mut bench = Harness::ungated();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
     bench.runtime(to(StoreName::MEMBERLIST));

@@ -95,7 +95,7 @@ fn a_read_is_never_older_than_what_this_node_acknowledged() {
 
 #[test]
 fn the_status_is_plain_json() {
-    let mut bench = Harness::new();
+    let mut bench = Harness::ungated();
     bench.deliver(Side::A, delta("a"));
     bench.runtime(to(StoreName::MEMBERLIST));
     let json = serde_json::to_value(bench.core.status(bench.now + secs(4))).unwrap();

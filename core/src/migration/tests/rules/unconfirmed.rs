@@ -106,13 +106,19 @@ fn unconfirmed_delete_is_rechecked_after_an_actor_restart() {
     assert!(deletes_in_b(&bench));
 }
 
+/// Lets the listings that the last input has started find no keys.
+fn list_nothing(bench: &mut Harness) {
+    for (id, ..) in bench.tasks().into_iter().filter(|(.., task)| matches!(task, Task::List { .. })) {
+        bench.task_done(id, Ok(TaskResult::Keys(Vec::new())));
+    }
+}
+
 #[test]
 fn unconfirmed_delete_does_not_block_a_flip_and_is_abandoned_soon_after() {
     for answers in [true, false] {
         let (mut bench, mut id) = unconfirmed();
-        bench.runtime(to(StoreName::MEMBERLIST));
-        let survey = bench.tasks()[0].0;
-        bench.task_done(survey, Ok(TaskResult::Keys(vec![])));
+        bench.commit_flip(StoreName::MEMBERLIST);
+        list_nothing(&mut bench);
         assert_eq!(bench.view().primary, Side::B);
         if answers {
             bench.task_done(id, Ok(TaskResult::Exists(false)));
@@ -137,7 +143,7 @@ fn cancelled_delete_hanging_on_the_old_primary_is_checked_there() {
     let mut bench = Harness::dual();
     bench.op(OpKind::Delete);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
-    bench.runtime(to(StoreName::MEMBERLIST));
+    bench.commit_flip(StoreName::MEMBERLIST);
     bench.wait(secs(2));
     assert_eq!(bench.runs_on(), Some(Side::B));
     bench.input(Input::OpDropped { id: ID });
@@ -160,9 +166,8 @@ fn update_behind_an_unanswered_increment() -> (Harness, TaskId) {
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: increment() });
     bench.done(Side::A, Err(unanswered()));
-    bench.runtime(to(StoreName::MEMBERLIST));
-    let survey = bench.tasks()[0].0;
-    bench.task_done(survey, Ok(TaskResult::Keys(vec![])));
+    bench.commit_flip(StoreName::MEMBERLIST);
+    list_nothing(&mut bench);
     assert_eq!(bench.view().primary, Side::B);
 
     bench.op(OpKind::Cas);

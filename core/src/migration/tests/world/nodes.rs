@@ -8,6 +8,7 @@ use rand::RngExt as _;
 
 use super::restarts::Death;
 use super::{Call, Entry, Fault, Go, Map, RING, Side, SimEvent, World, millis};
+use crate::clock::Now;
 use crate::kv::{Mergeable as _, StoreName};
 use crate::migration::tests::stores::Replica;
 use crate::migration::{
@@ -88,8 +89,7 @@ impl World {
     /// Adds a node with the static configuration.
     pub(crate) fn join_fleet(&mut self, config: MultiConfig) -> usize {
         let n = self.nodes.len();
-        let mut core = MultiCore::new(config, self.now());
-        core.shared.policy = Arc::new(self.fault);
+        let core = self.prepared(MultiCore::new(config, self.now()), self.now());
         let view = core.view();
         self.nodes.push(Node {
             core,
@@ -121,6 +121,13 @@ impl World {
         self.push(first, SimEvent::PushPull(n));
         self.drive(n);
         n
+    }
+
+    /// Gives a new core its policy and its members. The simulated ring has no instances that would need one.
+    pub(super) fn prepared(&self, mut core: MultiCore, now: Now) -> MultiCore {
+        core.shared.policy = Arc::new(self.fault);
+        core.handle(now, Input::Members(Vec::new()));
+        core
     }
 
     pub(super) fn kind(&self, n: usize, side: Side) -> StoreName {

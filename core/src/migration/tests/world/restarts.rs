@@ -1,6 +1,5 @@
 //! Crashes, shutdowns and restarts of simulated nodes.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::{RING, Side, SimEvent, View, World, millis};
@@ -36,8 +35,7 @@ impl World {
         self.tally.fault("actor restarted");
         let now = self.now_of(n);
         let config = self.nodes[n].core.shared.config.clone();
-        let mut core = MultiCore::resume(config, self.nodes[n].core.durable(), now);
-        core.shared.policy = Arc::new(self.fault);
+        let core = self.prepared(MultiCore::resume(config, self.nodes[n].core.durable(), now), now);
         self.restart_with(n, core);
         // The restarted actor receives the runtime file again at the next periodic reload.
         let after = self.upto(10_000);
@@ -90,8 +88,7 @@ impl World {
             // Its core idles.
             Static::GossipAlone => (self.nodes[n].core.shared.config.clone(), true),
         };
-        let mut core = MultiCore::new(config, self.now_of(n));
-        core.shared.policy = Arc::new(self.fault);
+        let core = self.prepared(MultiCore::new(config, self.now_of(n)), self.now_of(n));
         self.restart_with(n, core);
         let node = &mut self.nodes[n];
         node.alive = true;
