@@ -316,6 +316,34 @@ async fn startup_with_an_invalid_file_uses_the_cached_last_good_config() {
     fleet.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flip_and_a_rollback_do_not_wait_for_a_disk_that_hangs() {
+    let data = tempfile::tempdir().unwrap();
+    let directory = data.path().display().to_string();
+    let file = RuntimeFile::new(MIRROR);
+    let base = customise(file.path());
+    let fleet = Fleet::start(1, move |number, config| {
+        base(number, config);
+        config.node.data_dir = directory.clone();
+    })
+    .await;
+    let cache = data.path().join(CACHE_FILE);
+    until("the first configuration is saved", async || cache.exists()).await;
+
+    // Opening a pipe for writing blocks until it has a reader.
+    let pipe = data.path().join(format!("{CACHE_FILE}.tmp"));
+    assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    for (text, primary) in [(FLIPPED, StoreName::MEMBERLIST), (FLIPPED_BACK, StoreName::IN_MEMORY)] {
+        file.write(text);
+        until("the node follows the file", async || fleet.nodes[0].primary_store() == primary).await;
+    }
+
+    assert!(std::fs::read_to_string(&pipe).unwrap().contains("memberlist"));
+    let is_saved = async || std::fs::read_to_string(&cache).is_ok_and(|text| text.contains("inmemory"));
+    until("the last configuration is saved", is_saved).await;
+    fleet.stop().await;
+}
+
 mod slow {
     use super::*;
 

@@ -188,6 +188,7 @@ mod slow {
     #[test]
     fn the_mirror_stays_on_until_the_slowest_node_has_flipped() {
         let slow_reload = |number, config: &mut Config| {
+            config.memberlist.durable = false;
             if number == 2 {
                 config.runtime_config.period = 60 * MINUTE;
             }
@@ -211,7 +212,10 @@ mod slow {
 
     #[test]
     fn a_node_that_restarts_mirrors_until_the_flip_that_also_ends_mirroring() {
-        let mut fleet = Fleet::start(MemoryBackend::default(), |_, config| config.runtime_config.period = 60 * MINUTE);
+        let mut fleet = Fleet::start(MemoryBackend::default(), |_, config| {
+            config.memberlist.durable = false;
+            config.runtime_config.period = 60 * MINUTE;
+        });
         fleet.file.write(MIRROR);
         fleet.cluster.nodes().for_each(Node::reload);
         fleet.cluster.advance(2 * MINUTE);
@@ -273,7 +277,7 @@ mod slow {
     #[test]
     fn a_node_without_a_disk_keeps_the_recorded_primary_after_the_section_is_removed() {
         for pause in [MINUTE, 70 * MINUTE] {
-            let mut fleet = Fleet::start(MemoryBackend::default(), |_, _| {});
+            let mut fleet = Fleet::start(MemoryBackend::default(), |_, config| config.memberlist.durable = false);
             fleet.flip();
             fleet.stop_mirroring();
             fleet.write(2);
@@ -308,7 +312,7 @@ mod slow {
     }
 
     #[test]
-    fn a_store_without_an_atomic_delete_blocks_the_guided_mirror_and_the_flip() {
+    fn a_store_without_an_atomic_delete_blocks_the_mirror_and_the_flip() {
         let guided = |_, config: &mut Config| config.migration.enabled = true;
         let stage_after_order = |fleet: Fleet| {
             fleet.cluster.run(fleet.cluster.node(0).guide_strict(GuideOrder::to(Stage::Dual))).unwrap();
@@ -326,6 +330,7 @@ mod slow {
         fleet.cluster.advance(3 * MINUTE);
         let problem = fleet.blocked_problem().unwrap();
         assert!(problem.contains("Backend::delete_if") && problem.contains("'deletes=REASON'"), "{problem}");
+        assert!(fleet.cluster.nodes().all(|node| !node.migration().unwrap().mirror_enabled));
 
         // The application's own deletes still work.
         fleet.cluster.run(fleet.cluster.node(0).kv::<LwwMap<u32>>(PREFIX).delete("a")).unwrap();
@@ -333,27 +338,19 @@ mod slow {
     }
 
     #[test]
-    fn a_flip_that_waits_only_for_parity_compares_at_once_after_the_flip_of_a_peer() {
-        // The gate `deletes` holds each node until it is overridden. With these keys, a postponement lasts five seconds.
-        let fleet = Fleet::start(WithoutDeleteIf(MemoryBackend::default()), |_, _| {});
-        for key in 0..200 {
-            fleet.write_through(0, &key.to_string(), 1);
-        }
-        fleet.file.write(FLIPPED);
-        fleet.cluster.advance(2 * MINUTE);
-        let has_flipped = |number| fleet.cluster.node(number).primary_store() == StoreName::MEMBERLIST;
+    fn a_seal_waits_until_the_values_have_a_disk_or_the_gate_is_overridden() {
+        let fleet = Fleet::start(MemoryBackend::default(), |_, _| {});
+        let mirrors = |number| fleet.cluster.node(number).migration().unwrap().mirror_enabled;
+        fleet.flip();
+        fleet.file.write(WITHOUT_MIRROR);
+        fleet.cluster.advance(MINUTE);
+        assert_eq!([0, 1, 2].map(mirrors), [true; 3]);
+        let problem = fleet.blocked_problem().unwrap();
+        assert!(problem.contains("node.data_dir") && problem.contains("'disks=REASON'"), "{problem}");
 
-        fleet.override_gate(0, "deletes").unwrap();
-        fleet.cluster.until("the first node has flipped", || has_flipped(0));
-        for rate in 0..12 {
-            fleet.write_through(1, "a", rate);
-            fleet.cluster.advance(Duration::from_millis(250));
-        }
-
-        // The peer's flip has outdated the last comparison. The next one was postponed while another gate was closed.
-        assert_eq!(fleet.override_gate(1, "deletes").unwrap(), ["parity"]);
-        fleet.cluster.advance(Duration::from_secs(2));
-        assert!(has_flipped(1), "{:?}", fleet.cluster.node(1).migration());
-        assert_eq!(fleet.read(1), Some(11));
+        assert!(fleet.override_gate(0, "disks").unwrap().is_empty());
+        fleet.cluster.advance(MINUTE);
+        assert_eq!([0, 1, 2].map(mirrors), [false, true, true]);
+        assert_eq!(fleet.blocked_problem(), None);
     }
 }

@@ -96,6 +96,17 @@ fn a_restart_just_before_the_flip_needs_a_new_comparison() {
     assert_eq!(fleet.readers(Side::B), 3);
 }
 
+#[test]
+fn a_comparison_for_which_a_flip_waits_is_not_postponed() {
+    let mut fleet = Fleet::ready_to_flip(20);
+    fleet.restart(0);
+    fleet.run(Duration::from_millis(300));
+    fleet.order(StoreName::MEMBERLIST);
+    // The postponement alone would take four seconds.
+    fleet.run(secs(4));
+    assert!(fleet.nodes[1..].iter().all(|node| node.core.view().primary == Side::B && node.comparisons == 1));
+}
+
 fn register(fleet: &Fleet) -> Value {
     let mut register = LwwRegister::default();
     register.set(fleet.now, 1_u64);
