@@ -131,7 +131,7 @@ pub use members::member::Member;
 pub use members::place::{MAX_ZONE_LEN, NodeRole, Place};
 pub use members::removal_window::RemovalWindow;
 pub use members::table::MAX_MEMBERS;
-pub use members::trailer::{MAX_APPLICATION_META, Mirroring, Trailer};
+pub use members::trailer::{MAX_APPLICATION_META, Mirroring, ProtocolLevel, Trailer};
 pub use probing::fallbacks::{Detour, ProbeWay};
 pub use probing::reachability::Reachability;
 pub use push_pull::contact::{Contact, ContactError, ContactErrorKind};

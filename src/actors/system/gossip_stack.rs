@@ -9,7 +9,7 @@ use annulus_core::backoff::Backoff;
 use annulus_core::kv::gossip::GossipConfig;
 use annulus_core::kv::{Codecs, SharedStore};
 use annulus_core::swim::Networks;
-use annulus_core::swim::{Durable, LocalNode, Mirroring, Place, RemovalWindow, SwimConfig, Trailer};
+use annulus_core::swim::{Durable, LocalNode, Mirroring, Place, ProtocolLevel, RemovalWindow, SwimConfig, Trailer};
 use annulus_core::wire::grafana;
 use annulus_core::wire::message::NodeName;
 use annulus_core::wire::{EncryptionVersion, Key, KeyError, Keyring, Label, PacketOptions, ProcessTag};
@@ -178,6 +178,7 @@ pub(super) fn start_gossip(
         pages: own_types,
         observer,
         mirroring,
+        level: ProtocolLevel::CURRENT,
         removals,
         durable: config.has_disk().then(|| Durable::new(&config.node.id)),
         may_lack_values: config.kv.is_multi(),

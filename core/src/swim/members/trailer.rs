@@ -41,10 +41,9 @@ pub(super) const OWN_TYPES: u8 = 4;
 /// The entry type for the length of the prefix before the application's metadata.
 const PREFIX_LEN: u8 = 5;
 
-/// The entry type for [`Mirroring`]. Its value is one byte for the setting and one for [`MIGRATION_RULES`].
+/// The entry type for [`Mirroring`] and the [`ProtocolLevel`], which have one byte each. An entry of its own for the
+/// level would displace the longest API address.
 const MIRRORING: u8 = 6;
-/// The version of the rules by which a node migrates values. Peers ignore a report without it.
-const MIGRATION_RULES: u8 = 1;
 
 /// The entry type for an observer. It has no value, and replaces [`OWN_TYPES`], which it implies.
 pub(super) const OBSERVER: u8 = 7;
@@ -76,6 +75,25 @@ pub(super) const ANNOUNCEMENTS: u8 = 15;
 /// The entry type for [`Trailer::tag`].
 const TAG: u8 = 16;
 
+/// The revision of the messages between Annulus nodes that a member speaks. Each level includes those below it.
+///
+/// A release that changes the wire adds one level, in place of a flag for each change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProtocolLevel(u8);
+
+impl ProtocolLevel {
+    /// The level of release 0.2.0, and of a member that announces none.
+    pub const BASE: Self = Self(1);
+    /// The level of this release, 0.3.0.
+    pub const CURRENT: Self = Self(2);
+}
+
+impl Default for ProtocolLevel {
+    fn default() -> Self {
+        Self::BASE
+    }
+}
+
 /// A node's report of the stores that it writes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mirroring {
@@ -88,14 +106,13 @@ pub enum Mirroring {
 }
 
 impl Mirroring {
-    /// Decodes an entry's value. An unknown value is no evidence of mirroring.
-    const fn read(value: &[u8]) -> Option<Self> {
-        let [setting, MIGRATION_RULES..=u8::MAX, ..] = value else { return None };
-        Some(match setting {
+    /// Decodes a setting. An unknown one is no evidence of mirroring.
+    const fn read(setting: u8) -> Self {
+        match setting {
             1 => Self::On,
             2 => Self::GossipOnly,
             _ => Self::Off,
-        })
+        }
     }
 }
 
@@ -118,6 +135,8 @@ pub struct Trailer {
     pub observer: bool,
     /// The stores that the node writes to. `None` if it has one store and does not announce `own_types`.
     pub mirroring: Option<Mirroring>,
+    /// The node's protocol level. It shares the entry of `mirroring`, and is announced only if that is set.
+    pub level: ProtocolLevel,
     /// Set if the node keeps removals for a window.
     pub removals: Option<RemovalWindow>,
     /// Set if the node keeps values on a disk.
@@ -157,7 +176,13 @@ impl Trailer {
                     trailer.observer = true;
                     trailer.own_types = true;
                 }
-                MIRRORING => trailer.mirroring = Mirroring::read(value),
+                MIRRORING => {
+                    // A node without a level migrates values by other rules, so its report does not count.
+                    if let [setting, level @ 1..=u8::MAX, ..] = *value {
+                        trailer.mirroring = Some(Mirroring::read(setting));
+                        trailer.level = ProtocolLevel(level);
+                    }
+                }
                 REMOVALS => trailer.removals = RemovalWindow::read(value),
                 DURABLE => trailer.durable = Durable::read(value),
                 PREFIX_LEN => trailer.front = Bytes::copy_from_slice(&meta[..front(meta, begin)]),
@@ -179,7 +204,7 @@ impl Trailer {
         let room = room.saturating_sub(front.len()).min(255);
         let front_len = [front.len() as u8];
         let api = self.api.as_deref().unwrap_or_default().as_bytes();
-        let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8), MIGRATION_RULES];
+        let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8), self.level.0];
         let removals = self.removals.map(RemovalWindow::encode).unwrap_or_default();
         let durable = self.durable.map(Durable::encode).unwrap_or_default();
         let all: [(u8, &[u8], bool); 15] = [
@@ -356,6 +381,7 @@ mod tests {
             pages: true,
             observer: false,
             mirroring: Some(Mirroring::On),
+            level: ProtocolLevel::CURRENT,
             removals: Some(RemovalWindow::new(1)),
             durable: Some(Durable::new("node-1")),
             may_lack_values: true,
@@ -408,8 +434,31 @@ mod tests {
     }
 
     #[test]
-    fn a_report_without_the_migration_rules_is_ignored() {
-        assert_eq!(Trailer::of(b"\x06\x01\x01\x03ann\xb5").unwrap().mirroring, None);
+    fn a_report_without_a_level_is_ignored() {
+        for meta in [&b"\x06\x01\x01\x03ann\xb5"[..], b"\x06\x02\x01\x00\x04ann\xb5"] {
+            assert_eq!(Trailer::of(meta), Some(Trailer::default()));
+        }
+    }
+
+    #[test]
+    fn the_last_release_has_a_lower_level_and_a_later_one_has_a_higher_level() {
+        let released = Trailer::of(b"\x04\x00\x06\x02\x01\x01\x06ann\xb5").unwrap();
+        assert_eq!(released.level, ProtocolLevel::BASE);
+        assert!(released.level < ProtocolLevel::CURRENT);
+
+        let later = Trailer::of(b"\x04\x00\x06\x03\x01\xffx\x07ann\xb5").unwrap();
+        assert!(later.level > ProtocolLevel::CURRENT);
+        assert_eq!(Trailer { level: released.level, ..later }, released);
+    }
+
+    /// Release 0.2.0 accepts any value of that byte from 1 upwards.
+    #[test]
+    fn the_level_changes_only_the_byte_after_the_mirroring_setting() {
+        let released = Trailer { own_types: true, mirroring: Some(Mirroring::On), ..Trailer::default() };
+        let current = Trailer { level: ProtocolLevel::CURRENT, ..released.clone() };
+        assert_eq!(released.around(&Bytes::new()), b"\x04\x00\x06\x02\x01\x01\x06ann\xb5"[..]);
+        assert_eq!(current.around(&Bytes::new()), b"\x04\x00\x06\x02\x01\x02\x06ann\xb5"[..]);
+        assert_eq!(Trailer::of(&current.around(&Bytes::new())), Some(current));
     }
 
     #[test]
