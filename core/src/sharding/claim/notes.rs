@@ -352,6 +352,7 @@ mod tests {
         assert_numbers(&[0x1_0007], |notes| notes.stores.searching = true);
         assert_numbers(&[0x1_0008], |notes| notes.stores.moving = true);
         assert_numbers(&[0x1_0009], |notes| notes.stores.twin = true);
+        assert_numbers(&[0x1_0013], |notes| notes.minority = true);
         assert_numbers(&[0x2_0061, 0x2_012c, 0x2_0262], |notes| notes.stores.names = vec!["a".into(), "b".into()]);
         assert_numbers(&[0x4_0007], |notes| notes.queries = [7].into());
         assert_numbers(&[0x8_0007], |notes| notes.answers = [7].into());
