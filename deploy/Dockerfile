@@ -1,9 +1,9 @@
 # syntax=docker/dockerfile:1
 # The agent and its commands, and nothing else: no shell, no libraries, no root.
 #
-#   docker build -f deploy/Dockerfile -t annulus:0.2.0 .
+#   docker build -f deploy/Dockerfile -t annulus:0.3.0 .
 #   docker buildx build -f deploy/Dockerfile --sbom=true --provenance=true --build-arg REVISION="$(git rev-parse HEAD)" \
-#       -t registry.example.org/annulus:0.2.0 --push .
+#       -t registry.example.org/annulus:0.3.0 --push .
 #
 # Mount the configuration at /etc/annulus/annulus.yaml. Gossip needs a key, from `annulus keygen`, in the environment
 # variable ANNULUS__MEMBERLIST__ENCRYPTION_KEYS.
@@ -26,7 +26,7 @@ FROM scratch
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="annulus" \
       org.opencontainers.image.description="A node of a hash ring, and the commands that ask it" \
-      org.opencontainers.image.version="0.2.0" \
+      org.opencontainers.image.version="0.3.0" \
       org.opencontainers.image.revision="$REVISION" \
       org.opencontainers.image.licenses="MIT OR Apache-2.0"
 COPY --from=build /rootfs /

@@ -9,7 +9,7 @@ resources:
   - disruption-budget.yaml
   - network-policy.yaml
 images:
-  - { name: annulus, newTag: 0.2.0 }
+  - { name: annulus, newTag: 0.3.0 }
 labels:
   - pairs: { app.kubernetes.io/part-of: annulus }
 configMapGenerator:
