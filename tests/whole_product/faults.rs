@@ -22,6 +22,23 @@ enum Fault {
     Crash,
 }
 
+/// A fault that a flip must overcome.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Hindrance {
+    OldStoreDies,
+    OldStoreHangs,
+    /// Every request takes 2.5 s.
+    OldStoreSlows,
+    SlowNode(SlowNode),
+}
+
+/// A node that runs for one slice of time in twenty.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct SlowNode {
+    pub(crate) number: usize,
+    pub(crate) slice: Duration,
+}
+
 #[derive(Default)]
 pub(crate) struct Faults {
     /// Whether a new fault may begin.
@@ -30,6 +47,24 @@ pub(crate) struct Faults {
     pub(crate) gossip_healed: Duration,
     /// The current fault, its end, and the node that crashes then.
     current: Option<(Fault, Duration, Option<usize>)>,
+    /// Whether a [`Hindrance`] lasts.
+    pub(crate) is_hindered: bool,
+    slow_node: Option<SlowNode>,
+}
+
+/// Advances time. A slow node is running when this returns, so that it can answer the operator.
+pub(crate) fn advance(world: &World, time: Duration) {
+    let cluster = &world.fleet.cluster;
+    let Some(SlowNode { number, slice }) = world.faults.slow_node else { return cluster.advance(time) };
+    let end = cluster.elapsed() + time;
+    let left = || end.saturating_sub(cluster.elapsed());
+    while !left().is_zero() {
+        let round = left().min(20 * slice);
+        cluster.pause(number);
+        cluster.advance(round * 19 / 20);
+        cluster.resume(number);
+        cluster.advance(round / 20);
+    }
 }
 
 pub(crate) fn step(world: &mut World) {
@@ -65,6 +100,9 @@ fn begin(world: &mut World) {
     let mut oracle = world.oracle.lock();
     oracle.count(format!("fault: {fault:?}"));
     oracle.history.faults.push(now..NEVER);
+    if matches!(fault, Outage | LostReplies | StaleReads) && victim.is_none() {
+        oracle.history.delays.push(now);
+    }
     match fault {
         Outage => server.trouble.unreachable_from = nodes,
         LostReplies => {
@@ -134,7 +172,8 @@ pub(crate) fn wipe_old_server(world: &mut World) -> Result<()> {
 }
 
 pub(crate) fn lose_old_server(world: &mut World) -> Result<()> {
-    disaster(world, "the old server never returns")?;
+    let now = disaster(world, "the old server never returns")?;
+    world.oracle.lock().history.delays.push(now);
     world.fleet.servers[0].lock().destroyed = true;
     world.tick()
 }
@@ -165,6 +204,47 @@ pub(crate) fn kill_new_store(world: &World, hangs: bool) {
 }
 
 pub(crate) fn revive_new_store(world: &mut World) -> Result<()> {
-    end(world, Fault::Outage, None);
+    heal(world);
     world.until("the fleet has recovered", World::is_calm)
+}
+
+/// Starts a fault that lasts until [`heal`].
+pub(crate) fn hinder(world: &mut World, hindrance: Hindrance) {
+    world.note(format!("FAULT {hindrance:?}"));
+    let mut server = world.fleet.servers[0].lock();
+    let name = match hindrance {
+        Hindrance::OldStoreDies => {
+            server.trouble.unreachable_from = (0..NODES).collect();
+            server.end_subscriptions();
+            "the old store dies"
+        }
+        Hindrance::OldStoreHangs => {
+            server.trouble = Trouble { unreachable_from: (0..NODES).collect(), hangs: true, ..Trouble::default() };
+            "the old store hangs"
+        }
+        Hindrance::OldStoreSlows => {
+            server.trouble.delay = SECOND * 5 / 2;
+            "the old store slows"
+        }
+        Hindrance::SlowNode(node) => {
+            world.faults.slow_node = Some(node);
+            "a node is slow"
+        }
+    };
+    drop(server);
+
+    world.faults.is_hindered = true;
+    world.tell(|oracle| {
+        let now = oracle.now();
+        oracle.count(format!("fault: {name} during a step"));
+        oracle.history.faults.push(now..NEVER);
+        oracle.history.delays.push(now);
+    });
+}
+
+/// Ends a fault that has no end of its own.
+pub(crate) fn heal(world: &mut World) {
+    world.faults.is_hindered = false;
+    world.faults.slow_node = None;
+    end(world, Fault::Outage, None);
 }

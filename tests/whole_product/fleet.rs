@@ -30,8 +30,8 @@ const LATENCY: Duration = Duration::from_millis(10);
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Method {
     Guided,
-    /// By runtime file, with `migration.require_parity`.
-    RequireParity,
+    /// By runtime file. The operator relies on the nodes' gates.
+    File,
     /// By runtime file, after `Preflight::verdict`.
     Preflight,
 }
@@ -60,6 +60,15 @@ pub(crate) enum Timers {
     Default,
 }
 
+/// The place of the steps in [`crate::flips`] in a migration.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum TimedSteps {
+    /// The first flip, and a rollback.
+    First,
+    /// A rollback, and the last flip.
+    Last,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setup {
     pub(crate) seed: u64,
@@ -75,7 +84,8 @@ pub(crate) struct Setup {
     data_dir: bool,
     unregister: bool,
     /// Whether gossip is durable from the start.
-    durable: bool,
+    pub(crate) durable: bool,
+    pub(crate) timed_steps: Option<TimedSteps>,
 }
 
 impl Setup {
@@ -84,12 +94,12 @@ impl Setup {
         let mut rng = StdRng::seed_from_u64(seed);
         let stores = [["alpha", "memberlist"], ["alpha", "beta"], ["memberlist", "beta"]][(seed / 2 % 3) as usize];
         let [old, new] = stores.map(|name| name.parse::<StoreName>().unwrap());
-        let method = [Method::Preflight, Method::Guided, Method::RequireParity][(seed / 6 % 3) as usize];
+        let method = [Method::Preflight, Method::Guided, Method::File][(seed / 6 % 3) as usize];
         let neighbour = match rng.random_range(0..6) {
             _ if new == StoreKind::Memberlist => None,
             0 => Some(Neighbour::OwnRoot),
-            // The neighbour's keys close a gate, and `require_parity` has no override.
-            1 if method != Method::RequireParity => Some(Neighbour::SharedNamespace),
+            // The neighbour's keys close a gate, so the operator must check the stores before overriding it.
+            1 if method != Method::File => Some(Neighbour::SharedNamespace),
             _ => None,
         };
         Self {
@@ -105,7 +115,13 @@ impl Setup {
             data_dir: rng.random(),
             unregister: rng.random(),
             durable: rng.random_bool(0.6),
+            timed_steps: Some(if rng.random() { TimedSteps::First } else { TimedSteps::Last }),
         }
+    }
+
+    /// Like [`Setup::of`], without timed steps.
+    pub(crate) fn untimed(seed: u64) -> Self {
+        Self { timed_steps: None, ..Self::of(seed) }
     }
 
     /// Like [`Setup::of`], without faults and without a second cluster.
@@ -249,7 +265,6 @@ fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number:
         Stores::Both => {
             config.kv.set_multi(setup.old, setup.new);
             config.migration.enabled = setup.method == Method::Guided;
-            config.migration.require_parity = setup.method == Method::RequireParity;
             config.migration.steady_for = 5 * SECOND;
             // The operator decides when each node reads the file.
             config.runtime_config.period = 100_000 * SECOND;

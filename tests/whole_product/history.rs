@@ -76,6 +76,8 @@ pub(crate) struct History {
     pub(crate) writes: BTreeMap<String, Vec<Write>>,
     /// The faults in order, each including its recovery.
     pub(crate) faults: Vec<Range<Duration>>,
+    /// The starts of those faults that only kept a server or a node from answering in time.
+    pub(crate) delays: Vec<Duration>,
     pub(crate) lost_replies: Vec<Range<Duration>>,
     /// The restored store, and the time from its snapshot to the restore.
     pub(crate) restore: Option<(StoreName, Range<Duration>)>,
@@ -100,6 +102,10 @@ impl History {
 
     pub(crate) fn has_fault(&self, time: &Range<Duration>) -> bool {
         self.faults.iter().any(|fault| overlap(fault, time))
+    }
+
+    pub(crate) fn may_fail_lookups(&self, now: Duration) -> bool {
+        self.faults.iter().any(|fault| fault.contains(&now) && !self.delays.contains(&fault.start))
     }
 
     /// Returns the time in which a change may be on its way to other nodes or to the other store.

@@ -1,8 +1,8 @@
 //! Migrates fleets of complete nodes while clients use them, and checks everything that the clients are told.
 //!
 //! A seed selects the stores, the operator's steps, the pauses and the clients' requests. Odd seeds inject faults.
-//! After the migration, each seed runs the episodes in `afterwards`, then restarts and crashes nodes that run shard
-//! tables. It ends with a power cut of the whole fleet.
+//! Every step must also end in time, as `progress` states. After the migration, each seed runs the episodes in
+//! `afterwards`, then restarts and crashes nodes that run shard tables. It ends with a power cut of the whole fleet.
 //!
 //! - `ANNULUS_SEED=100..200` runs a range of seeds, and prints one line for each that fails.
 //! - `ANNULUS_SEED=137` replays one seed, and prints the history of the key that failed.
@@ -19,12 +19,14 @@ mod clients;
 mod departures;
 mod faults;
 mod fleet;
+mod flips;
 mod history;
 mod messages;
 mod operator;
 mod oracle;
 mod ordinary;
 mod power_cut;
+mod progress;
 mod real_servers;
 mod replay;
 mod restarts;
@@ -57,17 +59,22 @@ fn a_lagging_replica_hides_no_old_value_after_a_flip() {
     check_migration(305);
 }
 
-/// Runs a seed until its migration is complete.
+/// Runs a seed until its migration is complete. The history has no timed steps.
 fn check_migration(seed: u64) {
-    operator::migrate(&mut World::start(Setup::of(seed))).unwrap();
+    operator::migrate(&mut World::start(Setup::untimed(seed))).unwrap();
 }
 
+/// Like [`check_migration`], with the later phases.
 fn check_all_phases(seed: u64) {
-    assert!(run(seed).passed);
+    assert!(run_with(Setup::untimed(seed)).passed);
 }
 
 fn run(seed: u64) -> Outcome {
-    let mut world = World::start(Setup::of(seed));
+    run_with(Setup::of(seed))
+}
+
+fn run_with(setup: Setup) -> Outcome {
+    let mut world = World::start(setup);
     let result = operator::migrate(&mut world)
         .and_then(|()| afterwards::run(&mut world))
         .and_then(|()| restarts::run(&mut world))
@@ -85,7 +92,7 @@ mod slow {
 
     #[test]
     fn a_seed_of_the_migrations_replays_exactly() {
-        replay::check(check_all_phases);
+        replay::check(|seed| assert!(run(seed).passed));
     }
 
     #[test]

@@ -9,12 +9,13 @@ use anyhow::{Result, bail};
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 
-use crate::fleet::{Method, NODES, Neighbour, Setup, Stores, Subject, TOMBSTONE_LIFETIME};
+use crate::fleet::{Method, NODES, Neighbour, Setup, Stores, Subject, TOMBSTONE_LIFETIME, TimedSteps};
 use crate::history::{Change, RECOVERY, TRANSIT};
 use crate::power_cut::Image;
+use crate::progress::{STEP_TIME, describe_waits};
 use crate::values::{COUNTER, Entries};
 use crate::world::{PATIENCE, World};
-use crate::{SECOND, faults, rollbacks, verdict};
+use crate::{SECOND, faults, flips, rollbacks, verdict};
 
 /// Runs a whole migration.
 pub(crate) fn migrate(world: &mut World) -> Result<()> {
@@ -39,6 +40,10 @@ pub(crate) fn migrate(world: &mut World) -> Result<()> {
         faults::restore_old_server(world)?;
         pause(world)?;
     }
+    if world.setup.timed_steps == Some(TimedSteps::First) {
+        flips::take_step(world, Stage::Flipped)?;
+        flips::take_step(world, Stage::Shadow)?;
+    }
     if faults && world.setup.new != StoreKind::Memberlist && world.rng.random_bool(0.5) {
         rollbacks::flip_to_a_dying_store(world)?;
     }
@@ -52,6 +57,10 @@ pub(crate) fn migrate(world: &mut World) -> Result<()> {
             mirror(world)?;
         }
         flip(world)?;
+    }
+    if world.setup.timed_steps == Some(TimedSteps::Last) {
+        flips::take_step(world, Stage::Shadow)?;
+        flips::take_step(world, Stage::Flipped)?;
     }
     if let Some(disaster @ 2..=5) = disaster {
         // Losing a store is safe only while the other one has everything.
@@ -117,12 +126,32 @@ pub(crate) fn edit_file(world: &World, number: usize, mirror: bool, primary: Sto
     world.note(format!("node-{number} gets {text}"));
 }
 
+/// Overrides gates for the flip that a node's file requests. Does nothing if that flip does not wait.
+pub(crate) fn override_gates(world: &World, number: usize, gates: &[&str]) {
+    if gates.is_empty() {
+        return;
+    }
+
+    // The node reads its file within this time.
+    world.fleet.cluster.advance(SECOND / 100);
+    let reasons = gates.iter().map(|gate| (gate.to_string(), "checked".into())).collect();
+    match world.fleet.cluster.run(world.node(number).override_gates(reasons)) {
+        Ok(closed) => world.note(format!("node-{number} overrides {gates:?}, and waits for {closed:?}")),
+        Err(error) => assert!(error.to_string().contains("no flip"), "{error}"),
+    }
+}
+
 pub(crate) fn edit_files(world: &mut World, mirror: bool, primary: StoreName) -> Result<()> {
+    let switches = world.fleet.nodes().any(|node| node.primary_store() != primary);
+    let overrides = if switches { overrides(world)? } else { &[] };
     each_node(world, |world, number| {
         edit_file(world, number, mirror, primary);
+        override_gates(world, number, overrides);
         world.tick()
     })?;
     wait(world, "all nodes follow their file", |world| {
+        // A node that crashes forgets its overrides.
+        (0..NODES).for_each(|number| override_gates(world, number, overrides));
         let follows = |node: &annulus::Node| {
             node.primary_store() == primary && node.migration().unwrap().mirror_enabled == mirror
         };
@@ -252,6 +281,12 @@ pub(crate) fn guide(world: &mut World, mut order: GuideOrder) -> Result<()> {
     })
 }
 
+/// Returns whether a guided step has ended, as the leader sees it.
+pub(crate) fn rests_at(world: &World, leader: usize, goal: Stage) -> bool {
+    let status = world.fleet.cluster.run(world.node(leader).guide_status()).unwrap();
+    status.epoch.is_some_and(|epoch| epoch.step == Step::Rest && epoch.stage == goal)
+}
+
 fn blockers(world: &World, overrides: &[&str]) -> Vec<String> {
     let nodes: Vec<_> =
         world.fleet.cluster.run(async { world.fleet.nodes().filter_map(|node| node.preflight()).collect() });
@@ -284,20 +319,25 @@ pub(crate) fn differences(world: &mut World) -> Result<Option<BTreeSet<String>>>
     Ok(Some(keys.chain(&report.unreadable.ids).filter(|key| !key.contains("neighbour")).cloned().collect()))
 }
 
-/// Waits for a step. If it takes long, stops new faults and decides about the keys that keep differing.
+/// Waits for a step. If it takes long, stops new faults and decides about the keys that keep differing. Fails if the
+/// step outlasts the last fault and the last decision by [`STEP_TIME`].
 fn wait(world: &mut World, what: &str, mut is_done: impl FnMut(&mut World) -> Result<bool>) -> Result<()> {
     world.note(format!("the operator waits until {what}"));
     let began = world.now();
     let faults = world.faults.enabled;
     let mut next_look = began + 45 * SECOND;
     let mut differing_since = BTreeMap::new();
+    let mut unhindered_since = began;
     while !is_done(world)? {
         world.tick()?;
         let now = world.now();
-        if now > began + PATIENCE {
-            let waits = world.fleet.nodes().filter_map(|node| world.fleet.cluster.run(node.guide_status()));
-            let waits: Vec<_> = waits.flat_map(|status| status.waits).collect();
-            bail!("timed out waiting until {what}: {waits:?} {:?}", blockers(world, &[]));
+        if !world.is_calm() {
+            unhindered_since = now;
+        }
+        // In ordinary operation, a step may have thousands of keys to copy.
+        let is_late = world.setup.subject == Subject::Everything && now > unhindered_since + STEP_TIME;
+        if is_late || now > began + PATIENCE {
+            bail!("at {now:.1?}, timed out waiting until {what}: {:?}{}", blockers(world, &[]), describe_waits(world));
         }
         world.faults.enabled &= now < next_look;
         if now < next_look || !world.is_calm() {
@@ -315,6 +355,7 @@ fn wait(world: &mut World, what: &str, mut is_done: impl FnMut(&mut World) -> Re
         if !lasting.is_empty() && !is_repairing(world) {
             decide(world, &lasting)?;
             differing_since.clear();
+            unhindered_since = world.now();
         }
     }
     world.faults.enabled = faults;

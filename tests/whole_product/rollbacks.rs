@@ -3,20 +3,19 @@
 use std::time::Duration;
 
 use annulus::Node;
-use annulus::migration::{GateState, Stage};
+use annulus::migration::{GateState, Keep, Stage};
 use annulus::node::GuideOrder;
 use anyhow::{Result, ensure};
 use rand::RngExt as _;
 
 use crate::SECOND;
-use crate::faults::{kill_new_store, revive_new_store, wipe_old_server};
-use crate::fleet::{Method, NODES, TOMBSTONE_LIFETIME};
-use crate::operator::{await_parity, await_preflight, differences, edit_file, guide, overrides};
-use crate::stories::{KEY, mirroring, put, write};
+use crate::faults::{Hindrance, heal, hinder, kill_new_store, revive_new_store, wipe_old_server};
+use crate::fleet::{Method, NODES, Setup, TOMBSTONE_LIFETIME};
+use crate::history::Change;
+use crate::operator::{await_parity, await_preflight, differences, edit_file, guide, override_gates, overrides};
+use crate::progress::ROLLBACK_TIME;
+use crate::stories::{KEY, mirroring, mirroring_in, put, write};
 use crate::world::World;
-
-/// The longest time from the operator's order until all nodes read the old store.
-const ROLLBACK_TIME: Duration = Duration::from_secs(15);
 
 /// Flips, loses the new store at some moment after the first node has flipped, and rolls back. The store then returns.
 pub(crate) fn flip_to_a_dying_store(world: &mut World) -> Result<()> {
@@ -72,6 +71,7 @@ fn order(world: &World, goal: Stage, overrides: &[&str]) -> Result<()> {
     } else {
         let primary = if back { world.setup.old } else { world.setup.new };
         (0..NODES).for_each(|node| edit_file(world, node, true, primary));
+        (0..NODES).for_each(|node| override_gates(world, node, overrides));
     }
     Ok(())
 }
@@ -107,7 +107,7 @@ fn flipped(method: Method) -> Result<World> {
 
 #[test]
 fn a_rollback_does_not_wait_for_a_server_that_fails_during_or_after_the_flip() -> Result<()> {
-    for method in [Method::Guided, Method::RequireParity] {
+    for method in [Method::Guided, Method::File] {
         // Decisions are recorded in the server whose name sorts first.
         for (old, new) in [("alpha", "beta"), ("memberlist", "beta")] {
             let world = &mut mirroring(old, new, method)?;
@@ -136,7 +136,7 @@ fn a_rollback_does_not_wait_for_a_server_that_fails_during_or_after_the_flip() -
 
 #[test]
 fn a_rollback_by_file_does_not_wait_for_gossip_that_has_lost_its_links() -> Result<()> {
-    let world = &mut mirroring("alpha", "memberlist", Method::RequireParity)?;
+    let world = &mut mirroring("alpha", "memberlist", Method::File)?;
     begin_flip(world)?;
     world.pass(5 * SECOND)?;
     kill_new_store(world, false);
@@ -151,7 +151,7 @@ fn a_rollback_by_file_does_not_wait_for_gossip_that_has_lost_its_links() -> Resu
 
 #[test]
 fn a_rollback_does_not_wait_for_a_comparison_of_twenty_minutes() -> Result<()> {
-    for method in [Method::Guided, Method::RequireParity] {
+    for method in [Method::Guided, Method::File] {
         let world = &mut mirroring("alpha", "beta", method)?;
         begin_flip(world)?;
         world.fleet.servers[1].lock().trouble.listing_delay = 20 * 60 * SECOND;
@@ -166,7 +166,7 @@ fn a_rollback_does_not_wait_for_a_comparison_of_twenty_minutes() -> Result<()> {
 
 #[test]
 fn a_rollback_waits_for_queued_writes_only_until_the_old_store_can_take_them() -> Result<()> {
-    for method in [Method::Guided, Method::RequireParity] {
+    for method in [Method::Guided, Method::File] {
         let world = &mut flipped(method)?;
         world.fleet.servers[0].lock().trouble.unreachable_from = (0..NODES).collect();
         write(world, 2, [put("b")]);
@@ -218,4 +218,45 @@ fn a_write_that_only_the_dead_store_has_is_named_when_that_store_returns() -> Re
     world.until("the key is named", |world| {
         world.node(0).problems().iter().any(|one| one.code == "values_differ" && one.text.contains(KEY))
     })
+}
+
+/// Deletes a key on all disks while the old store is unreachable, crashes all nodes, and rolls back.
+fn roll_back_after_a_delete_that_the_old_store_missed(method: Method) -> Result<()> {
+    let mut setup = Setup::of(0);
+    setup.method = method;
+    setup.durable = true;
+    let world = &mut mirroring_in(setup)?;
+    begin_flip(world)?;
+    world.pass(30 * SECOND)?;
+
+    hinder(world, Hindrance::OldStoreDies);
+    write(world, 0, [Change::Delete]);
+    world.pass(5 * SECOND)?;
+    (0..NODES).for_each(|node| world.kill(node));
+    heal(world);
+    (0..NODES).for_each(|node| world.start_node(node));
+    let is_reported = |node: &Node| node.problems().iter().any(|one| one.code == "only_in_other_store");
+    world.until("the key is reported", |world| world.fleet.is_complete() && is_reported(world.node(0)))?;
+
+    let is_deleted = |world: &World, node| world.fleet.cluster.run(world.client(node).read(KEY)).unwrap().is_empty();
+    assert!(is_deleted(world, 0));
+    order(world, Stage::Shadow, &[])?;
+    world.pass(2 * ROLLBACK_TIME)?;
+    assert!((0..NODES).all(|node| is_deleted(world, node)), "the rollback has revived the key");
+    assert!(!is_back(world));
+
+    world.fleet.cluster.run(world.node(0).resolve(KEY, Keep::Store(world.setup.new)))?;
+    world.until("the rollback ends", is_back)?;
+    assert!((0..NODES).all(|node| is_deleted(world, node)));
+    Ok(())
+}
+
+#[test]
+fn a_guided_rollback_waits_for_a_deleted_key_that_only_the_old_store_has() -> Result<()> {
+    roll_back_after_a_delete_that_the_old_store_missed(Method::Guided)
+}
+
+#[test]
+fn a_rollback_by_file_waits_for_a_deleted_key_that_only_the_old_store_has() -> Result<()> {
+    roll_back_after_a_delete_that_the_old_store_missed(Method::File)
 }

@@ -35,6 +35,8 @@ pub(crate) struct Trouble {
     pub(crate) hangs: bool,
     /// The nodes whose next request fails at once.
     pub(crate) next_request_fails: BTreeSet<usize>,
+    /// The additional time that every request takes.
+    pub(crate) delay: Duration,
     /// The additional time that a listing takes. Every comparison of the stores begins with listings.
     pub(crate) listing_delay: Duration,
     /// The nodes that lose half of their replies.
@@ -114,7 +116,7 @@ impl Link {
             }
             let (latency, is_reply_late, is_reply_lost) = {
                 let Server { rng, max_latency_ms, trouble, slow_links, .. } = &mut *self.server.lock();
-                let link_delay = slow_links.get(&self.node).copied().unwrap_or_default();
+                let link_delay = trouble.delay + slow_links.get(&self.node).copied().unwrap_or_default();
                 let latency = link_delay + Duration::from_millis(rng.random_range(1..=*max_latency_ms));
                 (latency, rng.random_bool(0.5), trouble.lossy_to.contains(&self.node) && rng.random_bool(0.5))
             };

@@ -6,7 +6,9 @@ use crate::SECOND;
 use crate::faults::{disaster, lose_old_server};
 use crate::fleet::{Method, NODES, Setup, Stores, TOMBSTONE_LIFETIME};
 use crate::history::Change;
-use crate::operator::{await_parity, differences, edit_file, finish, flip, mirror, roll_back, roll_out};
+use crate::operator::{
+    await_parity, differences, edit_file, finish, flip, mirror, override_gates, roll_back, roll_out,
+};
 use crate::world::World;
 
 pub(crate) const KEY: &str = "app/map/removed";
@@ -26,8 +28,12 @@ pub(crate) fn mirroring(old: &str, new: &str, method: Method) -> Result<World> {
     setup.old = old.parse().unwrap();
     setup.new = new.parse().unwrap();
     setup.method = method;
-    setup.faults = true;
+    mirroring_in(setup)
+}
 
+/// Like [`mirroring`], with any setup.
+pub(crate) fn mirroring_in(mut setup: Setup) -> Result<World> {
+    setup.faults = true;
     let mut world = World::start(setup);
     world.workload = None;
     (0..NODES).try_for_each(|node| world.redeploy(node, Stores::Both))?;
@@ -97,7 +103,7 @@ fn a_key_that_is_deleted_while_mirroring_starts_stays_deleted() {
 }
 
 #[test]
-fn an_ungated_flip_sends_old_queued_changes_without_waiting_for_a_lost_store() -> Result<()> {
+fn an_overridden_flip_sends_old_queued_changes_without_waiting_for_a_lost_store() -> Result<()> {
     let world = &mut World::start(Setup::of(2));
     world.workload = None;
     roll_out(world, Stores::Both)?;
@@ -110,6 +116,8 @@ fn an_ungated_flip_sends_old_queued_changes_without_waiting_for_a_lost_store() -
     lose_old_server(world)?;
     world.fleet.servers[1].lock().trouble.unreachable_from.clear();
     (0..NODES).for_each(|node| edit_file(world, node, true, world.setup.new));
+    // The nodes have found that the new store lacks the queued changes.
+    (0..NODES).for_each(|node| override_gates(world, node, &["parity", "outbox", "lag", "heartbeats"]));
     world.until("the fleet has recovered", World::is_calm)?;
     (0..NODES).try_for_each(|node| world.audit(node))?;
     finish(world)

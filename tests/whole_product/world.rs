@@ -20,6 +20,7 @@ use crate::history::{Change, RECOVERY, TRANSIT};
 use crate::messages::{Messages, table_of};
 use crate::oracle::{Oracle, SharedOracle};
 use crate::power_cut::Image;
+use crate::progress::{self, Lookups};
 use crate::tables::{Kind, Table};
 use crate::values::TYPES;
 
@@ -32,6 +33,7 @@ pub(crate) struct World {
     pub(crate) oracle: SharedOracle,
     pub(crate) rng: StdRng,
     pub(crate) faults: Faults,
+    pub(crate) lookups: Lookups,
     /// `None` while the clients rest.
     pub(crate) workload: Option<Workload>,
     /// Routes the requests of ordinary operation. It has no nodes in other tests.
@@ -70,6 +72,7 @@ impl World {
             fleet,
             rng: StdRng::seed_from_u64(!setup.seed),
             faults: Faults::default(),
+            lookups: Lookups::default(),
             workload: has_everything.then(|| Workload::new(setup.seed)),
             balancer: Balancer::default(),
             neighbour,
@@ -131,6 +134,11 @@ impl World {
 
     /// Starts some requests, and runs for up to four seconds.
     pub(crate) fn tick(&mut self) -> Result<()> {
+        self.tick_at_most(Duration::MAX)
+    }
+
+    /// Like [`World::tick`], but runs no longer than `limit`.
+    pub(crate) fn tick_at_most(&mut self, limit: Duration) -> Result<()> {
         faults::step(self);
         self.move_leases();
         let clients = [0, 1, 2].map(|number| self.client(number));
@@ -142,8 +150,10 @@ impl World {
                 self.requests[number].push(self.fleet.cluster.spawn(number, message));
             }
         }
-        self.fleet.cluster.advance(Duration::from_millis(self.rng.random_range(50..4000)));
+        let time = Duration::from_millis(self.rng.random_range(50..4000));
+        faults::advance(self, time.min(limit));
         self.oracle.lock().verdict()?;
+        progress::check_lookups(self)?;
         self.check_false_alarms()?;
         self.check_owners()
     }

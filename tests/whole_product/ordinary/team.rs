@@ -127,7 +127,7 @@ impl Team {
         operator::mirror(world)?;
         match world.setup.method {
             Method::Guided => operator::guide(world, GuideOrder::to(Stage::Shadow))?,
-            Method::Preflight | Method::RequireParity => operator::await_preflight(world)?,
+            Method::Preflight | Method::File => operator::await_preflight(world)?,
         }
         self.stores_in_use = vec![world.setup.old, world.setup.new];
         Ok(())

@@ -53,8 +53,6 @@ impl Fleet {
             // The plan decides when each node reads the file.
             config.runtime_config.period = 100_000 * SECOND;
             config.runtime_config.file.extend(setup.mirrors.then(|| path.clone()));
-            // The plan also decides when each node flips.
-            config.migration.require_parity = false;
         });
         let linked = server.clone();
         let builder =

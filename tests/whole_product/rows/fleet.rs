@@ -297,8 +297,6 @@ fn configure(setup: &Setup, zone: Option<&str>, runtime_file: &str, config: &mut
         Stores::Central => config.kv.set_store(central),
         Stores::Migrating => {
             config.kv.set_multi(central, StoreKind::Memberlist);
-            // The gates would hold the flip back until the faults have ended.
-            config.migration.require_parity = false;
             config.runtime_config.file = vec![runtime_file.to_owned()];
             config.runtime_config.period = 5 * SECOND;
         }
