@@ -3,7 +3,9 @@
 mod backend_servers;
 mod consul_to_gossip;
 mod custom_stores;
+mod dead_server;
 mod empty_keys;
+mod flip_time;
 mod foreign_keys;
 mod going_back;
 mod guided_crashes;
@@ -16,6 +18,7 @@ mod long_work;
 mod network_faults;
 mod observer;
 mod order;
+pub(crate) mod overrides;
 mod own_writes;
 mod parity;
 mod problems;

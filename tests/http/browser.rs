@@ -92,7 +92,7 @@ async fn web_ui_views_and_admin_actions_work_in_a_real_browser() {
     let guided = Fleet::start(1, |_, config| {
         two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
         config.migration.enabled = true;
-        config.migration.steady_for = std::time::Duration::ZERO;
+        config.migration.steady_for = std::time::Duration::from_secs(1);
     })
     .await;
     let mut nodes = Vec::new();

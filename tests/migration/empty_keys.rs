@@ -20,7 +20,6 @@ fn start(old: &'static str, new: &'static str) -> Cluster {
         .configure(move |_, config| {
             config.kv.set_multi(old.parse::<StoreName>().unwrap(), new.parse::<StoreName>().unwrap());
             config.migration.enabled = true;
-            config.migration.steady_for = Duration::ZERO;
         })
         .build_with(|_, node| node.values::<LwwMap<u32>>(PREFIX))
         .start()

@@ -66,7 +66,6 @@ fn start(new: &'static str, server: SlowStore, configure: fn(&mut Config)) -> Cl
         .configure(move |_, config| {
             config.kv.set_multi("old".parse::<StoreName>().unwrap(), new.parse::<StoreName>().unwrap());
             config.migration.enabled = true;
-            config.migration.steady_for = Duration::ZERO;
             configure(config);
         })
         .build_with(|_, node| node.values::<LwwMap<String>>(PREFIX))
@@ -139,7 +138,6 @@ fn an_empty_key_that_was_deleted_after_the_seal_does_not_return_on_the_way_back(
             }
             config.memberlist.durable = false;
             config.migration.enabled = true;
-            config.migration.steady_for = Duration::ZERO;
         })
         .build_with(|_, node| node.values::<LwwMap<u32>>(PREFIX))
         .start();

@@ -20,6 +20,8 @@ use annulus_testkit::cluster::fleet::{
 use annulus_testkit::faults::proxy::{Fault, FaultProxy};
 use annulus_testkit::servers::consul::Consul;
 
+use super::overrides::force_flip;
+
 /// The delay of a response, and the share of responses that are delayed.
 const LATE: Duration = Duration::from_secs(2);
 const SHARE: f64 = 0.02;
@@ -160,8 +162,6 @@ async fn gossip_isolated_node_does_not_write_stale_heartbeats_to_consul() {
     // The last node has no seeds, and no other node knows it.
     let mut fleet = Fleet::empty(move |number, config| {
         migrates(config, &host, &path);
-        // The isolated node would block the flip.
-        config.migration.require_parity = false;
         if number == 5 {
             config.memberlist.join_members = vec![NOWHERE.to_owned()];
         }
@@ -175,6 +175,10 @@ async fn gossip_isolated_node_does_not_write_stale_heartbeats_to_consul() {
     fleet.mirrored().await;
     let looker = Observer::start(&fleet.nodes);
     runtime.write(FLIPPED);
+    for node in &fleet.nodes {
+        let held_by = force_flip(node, StoreKind::Memberlist.into()).await;
+        assert!(held_by.contains("members"), "{held_by:?}");
+    }
     fleet.primary(StoreKind::Memberlist).await;
     assert_eq!(fleet.nodes[4].members().list.len(), 1, "the node should have no peers");
 

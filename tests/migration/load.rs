@@ -36,8 +36,6 @@ impl Fleet {
             .configure(move |_, config| {
                 config.kv.set_multi("old".parse::<StoreName>().unwrap(), to.parse::<StoreName>().unwrap());
                 config.runtime_config.file = vec![path.clone()];
-                // The tests count the reads of the flip itself, without those of its gates.
-                config.migration.require_parity = false;
                 config.runtime_config.period = SECOND;
                 config.rings[0].num_tokens = 4;
                 configure(config);

@@ -216,7 +216,6 @@ async fn migration_steps_are_logged_once_with_structured_fields() {
     let fleet = Fleet::start(1, move |_, config| {
         two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
         config.runtime_config.file = vec![path.clone()];
-        config.migration.require_parity = true;
     })
     .await;
     runtime.write(MIRROR);

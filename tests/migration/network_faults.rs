@@ -64,8 +64,6 @@ impl Move {
             config.rings[0].heartbeat_timeout = Duration::from_secs(9);
             config.rings[0].unregister_on_shutdown = false;
             config.runtime_config.file = vec![path.clone()];
-            // The flips must happen during the faults.
-            config.migration.require_parity = false;
             config.memberlist.leave_timeout = Duration::from_secs(2);
             customise(number, config);
         })
@@ -110,6 +108,12 @@ impl Move {
         }
     }
 
+    /// Waits until a flip would be safe, so that a fault finds the gates open.
+    async fn gates_open(&self) {
+        let preflights = || Vec::from_iter(self.fleet.nodes.iter().filter_map(Node::preflight));
+        until_with_state("all gates are open", preflights, async || preflights().iter().all(|one| one.safe)).await;
+    }
+
     async fn flipped(&self, to: StoreKind) {
         self.fleet.primary(to).await;
         self.workload.wait_for_progress().await;
@@ -137,6 +141,7 @@ impl Move {
         heal();
         self.fleet.mirrored().await;
         self.workload.wait_for_progress().await;
+        self.gates_open().await;
 
         phase("flip");
         trouble();
@@ -145,6 +150,8 @@ impl Move {
         heal();
         self.flipped(self.new).await;
         self.fleet.mirrored().await;
+        self.agree_on(self.new).await;
+        self.gates_open().await;
 
         phase("flip back");
         trouble();

@@ -86,8 +86,6 @@ impl Fleet {
                 config.kv.set_multi("old".parse::<StoreName>().unwrap(), new);
                 config.kv.multi.keep_tombstones = keep_tombstones;
                 config.runtime_config.file = vec![paths[node].clone()];
-                // The tests choose the moment of each flip.
-                config.migration.require_parity = false;
                 config.runtime_config.period = Duration::from_millis(100);
             })
             .build_with(move |index, node| {
@@ -98,7 +96,7 @@ impl Fleet {
                 })
             })
             .start();
-        cluster.advance(Duration::from_secs(5));
+        cluster.until("the gates are open", || cluster.nodes().all(|node| node.preflight().unwrap().safe));
         Self { cluster, files }
     }
 

@@ -60,8 +60,6 @@ fn a_write_that_the_node_has_read_stays_visible_if_the_flip_precedes_its_acknowl
             .configure(move |_, config| {
                 config.kv.set_multi("old".parse::<StoreName>().unwrap(), new);
                 config.runtime_config.file = vec![path.clone()];
-                // The flip must overtake the response.
-                config.migration.require_parity = false;
                 config.runtime_config.period = Duration::from_millis(100);
             })
             .build_with(|_, node| node.values::<LwwMap<u32>>(PREFIX))
@@ -80,6 +78,7 @@ fn a_write_that_the_node_has_read_stays_visible_if_the_flip_precedes_its_acknowl
         let read = || cluster.run(node.kv::<LwwMap<u32>>(PREFIX).get("a")).unwrap().unwrap().get("own").copied();
         cluster.run(write(8)).unwrap();
         cluster.advance(Duration::from_secs(30));
+        cluster.until("the gates are open", || node.preflight().unwrap().safe);
 
         let writing = write(9);
         cluster.advance(Duration::from_millis(10));

@@ -13,12 +13,11 @@ use annulus_testkit::cluster::fleet::{
 const SWAP: &str = "multi_kv_config: { primary: memberlist }\n";
 const FLIPPED_BACK: &str = "multi_kv_config: { mirror_enabled: true, primary: inmemory }\n";
 
-async fn fleet(runtime: &RuntimeFile, require_parity: bool) -> Fleet {
+async fn fleet(runtime: &RuntimeFile) -> Fleet {
     let path = runtime.path();
     Fleet::start(3, move |_, config| {
         two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
         config.runtime_config.file = vec![path.clone()];
-        config.migration.require_parity = require_parity;
         config.migration.shadow_lookups = 1.0;
     })
     .await
@@ -67,7 +66,7 @@ async fn shadows_agree(fleet: &Fleet) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn parity_and_preflight_report_safety_through_mirror_flip_and_rollback() {
     let runtime = RuntimeFile::new(WIRED);
-    let fleet = fleet(&runtime, false).await;
+    let fleet = fleet(&runtime).await;
     let node = &fleet.nodes[0];
 
     // Mirroring is still off, so the secondary store is empty and a flip would move every key.
@@ -125,7 +124,7 @@ async fn parity_and_preflight_report_safety_through_mirror_flip_and_rollback() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn require_parity_defers_the_flip_until_the_secondary_has_all_data() {
     let runtime = RuntimeFile::new(WIRED);
-    let fleet = fleet(&runtime, true).await;
+    let fleet = fleet(&runtime).await;
     // The operator requests the flip without enabling mirroring first.
     runtime.write(SWAP);
     for node in &fleet.nodes {
@@ -215,7 +214,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn node_started_on_gossip_verifies_its_backfill_only_after_joining() {
         let runtime = RuntimeFile::new(FLIPPED);
-        let mut fleet = fleet(&runtime, false).await;
+        let mut fleet = fleet(&runtime).await;
         fleet.primary(StoreKind::Memberlist).await;
         fleet.mirrored().await;
         for number in 4..=6 {

@@ -38,7 +38,6 @@ async fn read_only_primary_is_reported_and_marks_no_instance_unhealthy() {
         two_stores(config, StoreKind::Consul, StoreKind::Memberlist);
         config.kv.consul.host.clone_from(&host);
         config.runtime_config.file = vec![path.clone()];
-        config.migration.require_parity = true;
     })
     .await;
     fleet.mirrored().await;
@@ -271,7 +270,7 @@ async fn joiner_tokens_only_in_gossip_close_the_parity_gate_despite_fresh_heartb
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn joiner_with_an_outdated_runtime_file_reports_fleet_on_other_store() {
+async fn joiner_without_require_parity_obeys_an_outdated_runtime_file_and_reports_fleet_on_other_store() {
     let Some(consul) = Consul::start() else { return };
     let runtime = RuntimeFile::new(FLIPPED);
     let outdated = RuntimeFile::new("multi_kv_config: { primary: consul }\n");

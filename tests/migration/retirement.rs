@@ -103,6 +103,7 @@ fn a_risk_that_cannot_be_checked_is_unknown() {
 
 mod slow {
     use super::*;
+    use crate::migration::overrides::force_flip;
 
     #[test]
     fn a_finished_migration_keeps_the_old_store_until_its_leases_have_moved() {
@@ -131,8 +132,6 @@ mod slow {
         let paths = files.each_ref().map(RuntimeFile::path);
         let (cluster, _) = start("memberlist", move |number, config| {
             config.runtime_config.file = vec![paths[number].clone()];
-            // One node returns to the old store without a mirror.
-            config.migration.require_parity = false;
         });
         let apply = |files: &[RuntimeFile], mirror: bool, primary: &str| {
             for file in files {
@@ -158,6 +157,9 @@ mod slow {
         assert_uses(&cluster, &[]);
         assert!(suggests_removal());
         apply(&files[2..], false, "redis");
+        let held_by = cluster.run(force_flip(cluster.node(2), "redis".parse().unwrap()));
+        assert!(held_by.contains("mirror"), "{held_by:?}");
+        cluster.advance(EXPIRE);
         assert_uses(&cluster, &["within the heartbeat timeout: node-2", "unknown: members", "unknown: unreachable"]);
     }
 

@@ -18,6 +18,7 @@ use annulus_testkit::servers::etcd::Etcd;
 use serde_json::{Value as Json, json};
 
 use self::service::{KEY, New, Old, Rules, insert, put, read, register, remove, update};
+use crate::migration::overrides::force_flip;
 
 const SPREAD: Duration = Duration::from_secs(5);
 
@@ -92,8 +93,6 @@ fn two_stores(primary: &'static str, secondary: &'static str, file: &RuntimeFile
     Cluster::builder(2).backend("server", MemoryBackend::default()).configure(move |_, config| {
         config.kv.set_multi(name(primary), name(secondary));
         config.runtime_config.file = vec![path.clone()];
-        // Some tests need stores that differ.
-        config.migration.require_parity = false;
     })
 }
 
@@ -157,6 +156,9 @@ fn with_two_copies(file: &RuntimeFile, in_server: New) -> Canary {
     let now = fleet.on(0, async |node| node.now());
     fleet.on(0, async |node| update(node, |rules| insert(rules, now, "a", &in_server)).await).unwrap();
     fleet.edit(file, "multi_kv_config: { primary: memberlist }\n");
+    for node in fleet.cluster.nodes() {
+        fleet.cluster.run(force_flip(node, StoreName::MEMBERLIST));
+    }
     fleet.on(1, async |node| update(node, |rules| insert(rules, now, "a", &WIDE_AS_OLD)).await).unwrap();
     fleet
 }

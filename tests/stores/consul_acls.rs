@@ -58,7 +58,6 @@ impl Server {
             config.kv.consul.host.clone_from(&host);
             config.kv.consul.acl_token = TOKEN.into();
             config.runtime_config.file = vec![path.clone()];
-            config.migration.require_parity = true;
         })
     }
 }

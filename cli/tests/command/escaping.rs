@@ -73,7 +73,7 @@ fn a_name_is_the_same_in_every_output_and_a_reason_stays_on_its_log_line() {
             "node": { "id": name, "address": "127.0.0.1:9095", "data_dir": folder.path() },
             "rings": [{ "name": "ingester", "replication_factor": 1, "heartbeat_period": "1s" }],
             "kv": { "store": "multi", "multi": { "primary": "inmemory", "secondary": "memberlist" } },
-            "migration": { "enabled": true, "steady_for": "0s" },
+            "migration": { "enabled": true, "steady_for": "1s" },
         });
         let file = folder.path().join("node.json");
         std::fs::write(&file, config.to_string()).unwrap();

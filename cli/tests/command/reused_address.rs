@@ -199,8 +199,6 @@ impl Witness {
 fn migrates(config: &mut Config, from: StoreKind, runtime: &str) {
     two_stores(config, from, StoreKind::Memberlist);
     config.runtime_config.file = vec![runtime.to_owned()];
-    // Only the label may keep the other cluster out.
-    config.migration.require_parity = false;
     config.rings[0].unregister_on_shutdown = false;
 }
 
@@ -249,8 +247,7 @@ async fn unlabelled_clusters_merge_on_a_reused_address_and_the_flip_exposes_fore
             },
         )
         .await;
-        // A flip would make the other cluster's instances own keys, so the `parity` gate is closed. These nodes do not
-        // wait for gates, so they would still flip if instructed.
+        // A flip would make the other cluster's instances own keys, so the `parity` gate is closed.
         let closed = |gates: &[annulus::migration::Gate]| {
             gates.iter().any(|gate| gate.name == "parity" && !gate.open && gate.reason.contains("that inmemory lacks"))
         };
@@ -262,6 +259,11 @@ async fn unlabelled_clusters_merge_on_a_reused_address_and_the_flip_exposes_fore
     let ring = a.fleet.nodes[0].ring(RING).unwrap();
     until("a stranger is forgotten", async || ring.forget("b-1").await.unwrap()).await;
     runtime.write(FLIPPED);
+    // The operator disregards the gates that show the other cluster.
+    for node in &a.fleet.nodes {
+        let reasons = ["parity", "heartbeats", "members"].map(|gate| (gate.to_owned(), "a test".to_owned()));
+        until("the flip waits", async || node.override_gates(reasons.clone().into()).await.is_ok()).await;
+    }
     a.fleet.primary(StoreKind::Memberlist).await;
     a.is_invaded_by(&b).await;
     a.fleet.stop().await;

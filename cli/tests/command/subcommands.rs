@@ -904,7 +904,7 @@ mod slow {
     async fn prometheus_check_query_blocks_or_rolls_back_a_flip() {
         let Some(prometheus) = Prometheus::start("annulus", "groups: []").await else { return };
         let stores = "kv: { store: multi, multi: { primary: inmemory, secondary: memberlist } }";
-        let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 0s }}\n"));
+        let agent = Agent::start(&format!("{GOOD}{stores}\nmigration: {{ enabled: true, steady_for: 1s }}\n"));
         let address = agent.url.trim_start_matches("http://").to_owned();
         prometheus.scrape(&[Target { instance: "n1".to_owned(), namespace: "shop".to_owned(), address }]);
         let flip =

@@ -7,11 +7,16 @@ use annulus::kv::StoreKind;
 use crate::sized;
 use annulus_testkit::checks::workload::Workload;
 use annulus_testkit::cluster::fleet::{
-    FLIPPED, Fleet, RuntimeFile, all_identities, assert_same_identities, two_stores,
+    FLIPPED, Fleet, RuntimeFile, all_identities, assert_same_identities, two_stores, until_with_state,
 };
 use annulus_testkit::servers::consul_cluster::ConsulCluster;
 
 const MIRROR: &str = "multi_kv_config: { mirror_enabled: true, primary: consul }\n";
+
+async fn gates_open(fleet: &Fleet) {
+    let preflights = || Vec::from_iter(fleet.nodes.iter().filter_map(|node| node.preflight()));
+    until_with_state("all gates are open", preflights, async || preflights().iter().all(|one| one.safe)).await;
+}
 
 /// Takes some twenty seconds in a test run: three servers elect their leader three times.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -24,8 +29,6 @@ async fn flips_lose_no_writes_when_consul_loses_its_leader_or_quorum() {
         two_stores(config, StoreKind::Consul, StoreKind::Memberlist);
         config.kv.consul.host.clone_from(&host);
         config.runtime_config.file = vec![path.clone()];
-        // The flips must happen while Consul has no leader.
-        config.migration.require_parity = false;
         config.rings[0].heartbeat_timeout = Duration::from_secs(10);
     })
     .await;
@@ -35,6 +38,7 @@ async fn flips_lose_no_writes_when_consul_loses_its_leader_or_quorum() {
     let kills = sized(1, 11);
     for _ in 0..kills {
         let leader = consul.leader().await;
+        gates_open(&fleet).await;
         file.write(FLIPPED);
         consul.kill(leader);
         fleet.primary(StoreKind::Memberlist).await;
@@ -48,6 +52,7 @@ async fn flips_lose_no_writes_when_consul_loses_its_leader_or_quorum() {
     }
     // With two of three servers down, Consul cannot write. The fleet must still flip to gossip.
     consul.leader().await;
+    gates_open(&fleet).await;
     consul.kill(1);
     consul.kill(2);
     file.write(FLIPPED);

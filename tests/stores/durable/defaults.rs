@@ -154,7 +154,6 @@ fn migrating(old: &'static str, is_production: bool, configure: impl Fn(usize, &
         config.kv.set_multi(old.parse::<StoreName>().unwrap(), StoreKind::Memberlist);
         config.memberlist.encryption_keys = vec![GOSSIP_KEY.into()];
         config.migration.enabled = true;
-        config.migration.steady_for = Duration::ZERO;
         config.rings[0].num_tokens = 4;
         configure(number, config);
     });

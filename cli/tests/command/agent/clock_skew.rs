@@ -284,7 +284,6 @@ mod through_consul {
         let start = |id: &str, seed: Option<&ClockedAgent>| {
             let stores = format!(
                 "kv: {{ store: multi, consul: {{ host: '{}', watch_rate_limit: 0 }} }}\n\
-                 migration: {{ require_parity: false }}\n\
                  runtime_config: {{ file: '{}', period: 200ms }}\n",
                 consul.host(),
                 runtime.display()
@@ -320,7 +319,12 @@ mod through_consul {
         }
         bad.process.child.stop();
         name_primary("memberlist");
+        // The entry of the stopped instance closes these gates for as long as its date lies ahead.
+        let overrides = r#"{"gates": {"parity": "a test", "members": "a test", "heartbeats": "a test"}}"#;
         for agent in &fleet {
+            agent.eventually("it takes the overrides", |agent| {
+                agent.request("POST", "/api/v1/migration/override", overrides).0 == 200
+            });
             agent.eventually("it reads gossip", |agent| agent.get("/api/v1/migration")["primary"] == "memberlist");
         }
         // Start a new node, which has never seen Consul's earlier contents.
