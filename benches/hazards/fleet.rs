@@ -112,8 +112,6 @@ impl Fleet {
         let mut config = node_config("", seed);
         config.node.address = "127.0.0.1:9095".to_owned();
         migrate_from_consul(&mut config, &self.options.consul, self.runtime_file.path(), Duration::from_millis(200));
-        // The hazards arise during an ungated flip, which is the only kind that dskit has.
-        config.migration.require_parity = false;
         config.rings = vec![RingConfig::named(RING).with(|ring| ring.heartbeat_period = HEARTBEAT)];
         config
     }
@@ -164,6 +162,9 @@ impl Fleet {
 
     async fn flip(&self) -> Result<Value> {
         self.runtime_file.write(FLIPPED);
+        if self.options.isolated {
+            self.override_gates().await?;
+        }
         self.until("all nodes read gossip", |fleet| {
             fleet.nodes().iter().all(|node| {
                 node.migration().is_some_and(|it| it.primary == StoreKind::Memberlist && it.pending_flip.is_none())
@@ -171,6 +172,17 @@ impl Fleet {
         })
         .await?;
         Ok(json!({}))
+    }
+
+    /// Overrides the gates that the isolated node closes. They prevent the hazard, which dskit has no gates for.
+    async fn override_gates(&self) -> Result<()> {
+        let is_pending = |node: &Node| node.migration().is_some_and(|status| status.pending_flip.is_some());
+        self.until("the gates hold the flip", |fleet| fleet.nodes().iter().all(is_pending)).await?;
+        let reasons = ["members", "heartbeats", "parity"].map(|gate| (gate.to_owned(), "a benchmark".to_owned()));
+        for node in self.nodes() {
+            node.override_gates(reasons.clone().into()).await?;
+        }
+        Ok(())
     }
 
     /// Returns the observers' findings since the start, and the number of failed mirror writes.

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use annulus::clock::Now;
 use annulus::config::RingConfig;
 use annulus::kv::{StoreKind, Value as Stored};
-use annulus::migration::Gate;
 use annulus::ring::Desc;
 use annulus::{Config, Node, Operation, RingHandle};
 use annulus_core::kv::CasAction;
@@ -20,6 +19,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
+use crate::placeholders::Members;
 use crate::{FleetOptions, RELOAD};
 
 const RING: &str = "bench";
@@ -29,6 +29,8 @@ const KEY: &str = "collectors/ring";
 pub(crate) fn main(options: &FleetOptions) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let fleet = runtime.block_on(Fleet::start(options))?;
+    let _members = Members::start((options.nodes..options.instances).map(name), seed(&fleet.nodes))?;
+    fleet.wait(|node| live_count(node) >= options.instances)?;
     println!("{}", json!({ "program": "annulus" }));
     let mut commands = Commands::from_stdin();
     loop {
@@ -44,9 +46,7 @@ pub(crate) fn main(options: &FleetOptions) -> Result<()> {
             }
             ["mirror"] => {
                 fleet.tell(MIRROR)?;
-                // Ignore the gates that stay closed because most instances are placeholders without a node.
-                let ready = |gate: &Gate| gate.open || ["members", "heartbeats", "mirroring"].contains(&&*gate.name);
-                fleet.wait(|node| node.preflight().is_some_and(|said| said.gates.iter().all(ready)))?;
+                fleet.wait(|node| node.preflight().is_some_and(|preflight| preflight.safe))?;
                 json!({})
             }
             ["flip"] => fleet.flip()?,
@@ -84,8 +84,9 @@ impl Fleet {
             let complete = node.ring(RING).expect("it is configured").desc().instances.len() >= options.instances;
             complete && live_count(node) >= options.nodes
         })?;
-        for node in &fleet.nodes {
-            tokio::spawn(heartbeats(node.clone(), options.heartbeat, fleet.writes.clone()));
+        for (index, node) in fleet.nodes.iter().enumerate() {
+            let ids = (index..options.instances).step_by(options.nodes).map(|index| name(index).into()).collect();
+            tokio::spawn(heartbeats(node.clone(), ids, options.heartbeat, fleet.writes.clone()));
         }
         Ok(fleet)
     }
@@ -178,8 +179,6 @@ fn name(index: usize) -> String {
 fn config(index: usize, options: &FleetOptions, seed: Option<String>) -> Config {
     let mut config = node_config(&name(index), seed);
     migrate_from_consul(&mut config, &options.consul, options.runtime.display().to_string(), RELOAD);
-    // The placeholders have no nodes, so the gates would hold the flip. dskit has no gates.
-    config.migration.require_parity = false;
     config.rings = vec![RingConfig::named(RING).with(|ring| {
         // The benchmark writes the heartbeats so that it can time them.
         ring.join = false;
@@ -210,17 +209,16 @@ async fn fill(node: &Node, instances: usize) -> Result<()> {
     Ok(())
 }
 
-/// Writes a heartbeat for the node's instance every `period`, and records each write in `writes`.
-async fn heartbeats(node: Node, period: Duration, writes: Arc<Mutex<Writes>>) {
+/// Writes a heartbeat every `period`, for each of the instances `ids` in turn, and records each write in `writes`.
+async fn heartbeats(node: Node, ids: Vec<Arc<str>>, period: Duration, writes: Arc<Mutex<Writes>>) {
     tokio::time::sleep(period.mul_f64(rand::random())).await;
     let mut ticks = tokio::time::interval(period);
     // Skip missed heartbeats, as the dskit side does.
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-    let id: Arc<str> = node.id().into();
-    loop {
+    for id in ids.iter().cycle() {
         ticks.tick().await;
         let began = Instant::now();
-        let id = id.clone();
+        let id = Arc::clone(id);
         let heartbeat = move |stored: Option<&Stored>| {
             let Some(mut desc) = stored.and_then(|value| value.downcast_ref::<Desc>()).cloned() else {
                 return CasAction::Abort("there is no ring".to_owned());

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use annulus::Config;
 use annulus_testkit::checks::data_set::DataSet;
 use annulus_testkit::checks::seeding::seed_consul;
 use annulus_testkit::child_process::clean_command;
@@ -135,6 +136,9 @@ async fn measure(consul: &Path, program: &str, size: Size) -> Result<Run> {
     sleep(SETTLE).await;
     let restart = end_window("restart")?;
 
+    sleep(Config::default().migration.steady_for).await;
+    end_window("idle, until the fleet is steady")?;
+
     agents[0].migrate(program, "flip", STEP_TIMEOUT).await;
     sleep(SETTLE).await;
     let flip = end_window("flip")?;
@@ -172,7 +176,7 @@ async fn start_agent(program: &str, number: usize, consul: SocketAddr, seed: Opt
             "multi": { "primary": "consul", "secondary": "memberlist" },
             "consul": { "host": consul.to_string() },
         },
-        "migration": { "enabled": true, "steady_for": "0s" },
+        "migration": { "enabled": true },
     });
 
     let mut agent = builder.config(&config.to_string()).spawn();

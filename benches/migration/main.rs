@@ -21,6 +21,7 @@
 //! | `fleet` | the process with N Annulus nodes; `interop/dskit-mirror` is the other side |
 //! | `guided` | `--guided`: a whole guided migration of values |
 //! | `load` | its requests by kind of key |
+//! | `placeholders` | the gossip members of the instances without a node |
 //! | `proxy` | measures the load on Consul |
 //! | `report` | the tables |
 
@@ -28,6 +29,7 @@ mod consul;
 mod fleet;
 mod guided;
 mod load;
+mod placeholders;
 mod proxy;
 mod report;
 
@@ -146,7 +148,7 @@ impl Side {
     fn start(program: &Path, ours: bool, consul: &str, size: usize, options: &Options) -> Result<Self> {
         let file = RuntimeFile::new(if ours { WIRED } else { "" });
         let nodes = options.fleet.nodes;
-        // Placeholder instances send no heartbeats, so the nodes send theirs more often to produce the same write load.
+        // The nodes also write the heartbeats of the placeholder instances.
         let heartbeat = options.beat.mul_f64(nodes as f64 / size as f64);
         let mut command = Command::new(program);
         if ours {
