@@ -31,4 +31,5 @@ mod root;
 mod row_stores;
 mod settings;
 mod shared_watches;
+mod slow_merges;
 mod write_confirmation;

@@ -18,8 +18,8 @@ pub(crate) mod watch_hub;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use actix::fut::wrap_future;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Supervised, WrapFuture};
-use annulus_core::kv::gossip::Input;
 use annulus_core::kv::gossip::transfer::{Reviewed, Transfers};
 use annulus_core::swim::Member;
 use bytes::Bytes;
@@ -42,6 +42,8 @@ pub(crate) struct Gossip {
     shared: Arc<GossipShared>,
     timer: CoreTimer,
     backlog: Backlog,
+    /// Whether the backlog waits for its next time slice.
+    has_yielded: bool,
     /// Survives restarts, so that a node that has caught up stays ready.
     transfers: Transfers,
     reviews: PendingReplies<Reviewed>,
@@ -64,6 +66,7 @@ impl Gossip {
             shared,
             timer: CoreTimer::default(),
             backlog: Backlog::default(),
+            has_yielded: false,
             transfers,
             reviews: PendingReplies::default(),
             disk_outcome: None,
@@ -108,10 +111,9 @@ impl Gossip {
             // `finish` reports its own failures.
             ctx.spawn(async move { drop(sending::finish(&shared, sending).await) }.into_actor(self));
         }
-        self.timer.arm(deadline, ctx, |this, ctx| {
+        self.timer.arm(deadline.filter(|_| !self.backlog.has_tick()), ctx, |this, ctx| {
             this.timer.fired();
-            let now = this.shared.now();
-            this.shared.store().handle(now, Input::Tick);
+            this.backlog.push(Job::Tick);
             this.work(ctx);
         });
     }
@@ -134,12 +136,21 @@ impl Gossip {
 
     /// Processes the backlog for one time slice, then yields to other tasks before continuing.
     fn work(&mut self, ctx: &mut Context<Self>) {
-        let has_more = self.backlog.work(&self.shared, &self.membership, &mut self.transfers);
+        if self.has_yielded {
+            return;
+        }
+        self.has_yielded = self.backlog.work(&self.shared, &self.membership, &mut self.transfers);
         self.pump(ctx);
-        if has_more {
+        if self.has_yielded {
+            // Only `wait` is sure to give up the thread, because actix may poll a spawned future twice in a row. The next
+            // slice is spawned, so that the mailbox and the actor's other futures have their turn before it.
             let turn = tokio::task::yield_now().into_actor(self);
-            // `wait` blocks the mailbox in the meantime, which preserves message order.
-            ctx.wait(turn.map(|(), this, ctx| this.work(ctx)));
+            ctx.wait(turn.map(|(), _, ctx: &mut Context<Self>| {
+                ctx.spawn(wrap_future(async {}).map(|(), this: &mut Self, ctx| {
+                    this.has_yielded = false;
+                    this.work(ctx);
+                }));
+            }));
         }
     }
 }
@@ -154,7 +165,7 @@ impl Actor for Gossip {
         }
         self.await_join(ctx);
         self.await_disk(ctx);
-        self.pump(ctx);
+        self.work(ctx);
     }
 }
 
@@ -168,7 +179,8 @@ impl Supervised for Gossip {
     fn restarting(&mut self, _: &mut Self::Context) {
         self.shared.resume();
         self.timer = CoreTimer::default();
-        self.backlog = Backlog::default();
+        self.backlog.restart();
+        self.has_yielded = false;
         self.members = Arc::default();
         self.reviews = PendingReplies::default();
         self.transfers.restart();
@@ -181,7 +193,8 @@ impl Handler<UserMessages> for Gossip {
     type Result = ();
 
     fn handle(&mut self, UserMessages { messages, permit }: UserMessages, ctx: &mut Self::Context) {
-        self.backlog.extend([Job::Messages { messages: messages.into_iter(), _permit: permit }]);
+        self.backlog.receive(&self.shared, &self.membership, messages);
+        drop(permit);
         self.work(ctx);
     }
 }
@@ -191,7 +204,7 @@ impl Handler<RemoteState> for Gossip {
 
     fn handle(&mut self, RemoteState { bytes, join, permit }: RemoteState, ctx: &mut Self::Context) {
         let state = self.shared.store().begin_state(bytes, join);
-        self.backlog.extend([Job::State { state, _permit: Some(permit) }]);
+        self.backlog.push(Job::State { state, _permit: Some(permit) });
         self.work(ctx);
     }
 }
@@ -201,7 +214,7 @@ impl Handler<EncodeState> for Gossip {
 
     fn handle(&mut self, EncodeState { room, ours, pages }: EncodeState, ctx: &mut Self::Context) -> Self::Result {
         let (answer, deferred) = deferred();
-        self.backlog.extend([Job::LocalState { room, ours, pages, encoded: None, answer }]);
+        self.backlog.push(Job::LocalState { room, ours, pages, encoded: None, answer });
         self.work(ctx);
         deferred
     }
@@ -225,10 +238,17 @@ impl Handler<MembersChanged> for Gossip {
 }
 
 impl Handler<Barrier> for Gossip {
-    type Result = ();
+    type Result = Deferred<()>;
 
-    /// The mailbox is blocked while there is a backlog, so all earlier messages have been merged by now.
-    fn handle(&mut self, _: Barrier, _: &mut Self::Context) {}
+    fn handle(&mut self, _: Barrier, ctx: &mut Self::Context) -> Self::Result {
+        if self.backlog.is_empty() {
+            return Deferred::ready(());
+        }
+        let (answer, deferred) = deferred();
+        self.backlog.push(Job::Barrier { answer });
+        self.work(ctx);
+        deferred
+    }
 }
 
 impl Handler<RearmTimer> for Gossip {

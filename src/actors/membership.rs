@@ -186,7 +186,7 @@ impl Membership {
             let room = permit.try_grow(updates.iter().map(Bytes::len).sum());
             if !room || self.shared.store.updates.try_send(UserMessages { messages: updates, permit }).is_err() {
                 // The store is overloaded. The next push/pull delivers these updates again.
-                self.publisher.updates_dropped += count;
+                self.shared.updates_dropped.fetch_add(count, Ordering::Relaxed);
             }
         }
         self.set_timer(ctx);

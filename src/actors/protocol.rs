@@ -202,7 +202,7 @@ message!(SetMeta => Result<(), MetaError>);
 
 // To `gossip`.
 
-/// Updates gossiped by peers. They count against the memory budget until they are merged.
+/// Updates gossiped by peers. They count against the memory budget while they are in the mailbox.
 pub(crate) struct UserMessages {
     pub(crate) messages: Vec<Bytes>,
     pub(crate) permit: BytePermit,

@@ -31,6 +31,7 @@
 //! ```
 
 pub mod durability;
+mod inbox;
 mod memory;
 mod merge;
 mod message;
@@ -42,6 +43,7 @@ pub mod transfer;
 use std::sync::Arc;
 use std::time::Instant;
 
+pub use self::inbox::{Inbox, Work};
 pub use self::memory::Memory;
 use self::memory::MemoryGuard;
 use self::merge::combine;
@@ -150,8 +152,7 @@ impl GossipStore {
     pub fn handle(&mut self, now: Now, input: Input) {
         match input {
             Input::UserMessage(bytes) => {
-                self.stats.received += 1;
-                self.stats.received_bytes += bytes.len() as u64;
+                self.count_received(&bytes);
                 let invalid = self.stats.invalid();
                 if is_compact(&bytes) {
                     self.handle_compact(now, bytes);
@@ -173,6 +174,11 @@ impl GossipStore {
             }
         }
         self.contents.lock().stats = self.stats;
+    }
+
+    const fn count_received(&mut self, message: &[u8]) {
+        self.stats.received += 1;
+        self.stats.received_bytes += message.len() as u64;
     }
 
     /// Returns the next output. After every input and operation, call this until it returns `None`.

@@ -44,6 +44,15 @@ use super::message::NodeName;
 /// The first byte of every compact message. It is an invalid protobuf tag (field 0, wire type 7).
 pub const MAGIC: u8 = 0x07;
 
+/// The kind of [`CompactMessage::Beats`].
+pub(crate) const BEATS: u8 = 1;
+
+/// The kind of [`CompactMessage::Entries`].
+pub(crate) const ENTRIES: u8 = 3;
+
+/// The kind of [`CompactMessage::Compare`].
+pub(crate) const COMPARE: u8 = 4;
+
 /// The kind of [`CompactMessage::Save`].
 pub(crate) const SAVE: u8 = 10;
 
@@ -199,8 +208,8 @@ impl Delivery {
     #[must_use]
     pub fn of(message: &[u8]) -> Self {
         match message {
-            [MAGIC, 1 | 4, ..] => Self::Beats,
-            [MAGIC, 3, ..] => Self::Repair,
+            [MAGIC, BEATS | COMPARE, ..] => Self::Beats,
+            [MAGIC, ENTRIES, ..] => Self::Repair,
             _ => Self::Broadcast,
         }
     }

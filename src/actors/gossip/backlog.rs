@@ -3,15 +3,15 @@
 //! A peer's state may hold a hundred thousand keys, a batch of updates may hold dozens of large ones, and the local
 //! state must be encoded for the response. This work proceeds one key-value pair at a time and yields after each slice.
 //! Other tasks on the node's thread can then run, in particular probes; otherwise peers would declare the node dead.
-//! New messages wait in the mailbox until the backlog is done.
+//! The actor keeps taking messages meanwhile, and the core's [`Inbox`] orders them.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulus_core::clock::Now;
 use annulus_core::kv::gossip::transfer::{Envelope, Request, Response, Transfers};
-use annulus_core::kv::gossip::{GossipStore, IncomingState, Input};
+use annulus_core::kv::gossip::{GossipStore, Inbox, IncomingState, Input, Work};
 use annulus_core::wire::compact::Delivery;
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -19,15 +19,14 @@ use tokio::sync::oneshot;
 use super::shared::GossipShared;
 use crate::actors::diagnostics::lost_broadcasts::Repaired;
 use crate::actors::membership::shared::MembershipShared;
+use crate::actors::protocol::TransferOrder;
 use crate::transport::BytePermit;
 
 /// How long the actor works on the backlog before yielding. It never yields in the middle of a key-value pair.
 const SLICE: Duration = Duration::from_millis(5);
 
-/// A unit of work that a peer's message caused.
+/// Work that must follow the messages that arrived before it.
 pub(super) enum Job {
-    /// Gossiped updates.
-    Messages { messages: std::vec::IntoIter<Bytes>, _permit: BytePermit },
     /// The unmerged remainder of a peer's state, or of a page. The number of pages is limited elsewhere.
     State { state: IncomingState, _permit: Option<BytePermit> },
     /// A peer's transfer request. The job before it merges its pairs.
@@ -37,6 +36,12 @@ pub(super) enum Job {
     /// A request for the local state, to be encoded in at most `room` bytes. `ours` is whether the peer is an Annulus
     /// node, and `pages` whether it fetches values in pages. `encoded` is the last key encoded so far.
     LocalState { room: usize, ours: bool, pages: bool, encoded: Option<Arc<str>>, answer: oneshot::Sender<Bytes> },
+    /// An order for the transfers.
+    Order { order: TransferOrder, answer: oneshot::Sender<()> },
+    /// A reader that waits for the earlier work.
+    Barrier { answer: oneshot::Sender<()> },
+    /// The store's timer. It waits too, so that a node does not start comparisons faster than it finishes them.
+    Tick,
 }
 
 /// The store's counts of changes.
@@ -61,17 +66,39 @@ impl Changes {
     }
 }
 
-/// Unfinished jobs, in order of arrival.
+/// The unfinished work.
 #[derive(Default)]
 pub(super) struct Backlog {
-    jobs: VecDeque<Job>,
+    inbox: Inbox<Job>,
     /// What the peer state being merged has changed so far.
     state_change: Option<Repaired>,
+    has_tick: bool,
 }
 
 impl Backlog {
-    pub(super) fn extend(&mut self, jobs: impl IntoIterator<Item = Job>) {
-        self.jobs.extend(jobs);
+    pub(super) fn is_empty(&self) -> bool {
+        self.inbox.is_empty()
+    }
+
+    /// Returns whether a [`Job::Tick`] is waiting.
+    pub(super) const fn has_tick(&self) -> bool {
+        self.has_tick
+    }
+
+    pub(super) fn receive(&mut self, shared: &GossipShared, membership: &MembershipShared, messages: Vec<Bytes>) {
+        let dropped = self.inbox.receive(&mut shared.store(), messages);
+        membership.updates_dropped.fetch_add(dropped, Ordering::Relaxed);
+    }
+
+    pub(super) fn push(&mut self, job: Job) {
+        self.has_tick |= matches!(job, Job::Tick);
+        self.inbox.push(job);
+    }
+
+    /// Keeps the work after a crash, except for the steps of transfers: the crash may have lost their pairs.
+    pub(super) fn restart(&mut self) {
+        self.state_change = None;
+        self.inbox.retain_jobs(|job| !matches!(job, Job::Request { .. } | Job::Response { .. }));
     }
 
     /// Works for one time slice. Returns whether work remains.
@@ -82,21 +109,21 @@ impl Backlog {
         transfers: &mut Transfers,
     ) -> bool {
         let now = shared.now();
-        while let Some(job) = self.jobs.pop_front() {
-            if let Some(rest) = self.step(job, &mut shared.store(), transfers, shared, membership, now) {
-                self.jobs.push_front(rest);
+        while let Some(work) = self.inbox.pop() {
+            if let Some(rest) = self.step(work, &mut shared.store(), transfers, shared, membership, now) {
+                self.inbox.put_back(rest);
             }
             if shared.now().mono.saturating_duration_since(now.mono) >= SLICE {
                 break;
             }
         }
-        !self.jobs.is_empty()
+        !self.inbox.is_empty()
     }
 
-    /// Performs one step of a job and returns the remainder.
+    /// Handles a message, or performs one step of a job and returns the remainder.
     fn step(
         &mut self,
-        job: Job,
+        work: Work<Job>,
         store: &mut GossipStore,
         transfers: &mut Transfers,
         shared: &GossipShared,
@@ -108,11 +135,10 @@ impl Backlog {
             true => shared.news.record_expected_push_pull(),
             false => shared.news.record_push_pull(now.mono, repaired, membership.heartbeat_timeout, &shared.events),
         };
-        match job {
-            Job::Messages { mut messages, _permit } => {
-                let bytes = messages.next()?;
+        match work {
+            Work::Message(bytes) => {
                 if transfers.intercept(now, store, &bytes) {
-                    return Some(Job::Messages { messages, _permit });
+                    return None;
                 }
                 let before = Changes::of(store);
                 let way = Delivery::of(&bytes);
@@ -123,9 +149,9 @@ impl Backlog {
                     (Delivery::Repair, Some(repaired)) => record_push_pull(repaired, false),
                     (Delivery::Beats, _) => shared.news.record_heartbeat(now.mono, &shared.events),
                 }
-                Some(Job::Messages { messages, _permit })
+                None
             }
-            Job::State { mut state, _permit } => {
+            Work::Job(Job::State { mut state, _permit }) => {
                 let before = Changes::of(store);
                 let has_more = store.merge_next(now, &mut state);
                 self.state_change = self.state_change.max(Changes::of(store).since(before));
@@ -137,15 +163,17 @@ impl Backlog {
                 }
                 None
             }
-            Job::Request { request, answer } => {
-                let _ = answer.send(Some(transfers.respond(now, store, &request)));
+            Work::Job(Job::Request { request, answer }) => {
+                if !answer.is_closed() {
+                    let _ = answer.send(Some(transfers.respond(now, store, &request)));
+                }
                 None
             }
-            Job::Response { id, result } => {
+            Work::Job(Job::Response { id, result }) => {
                 transfers.completed(now, store, id, *result);
                 None
             }
-            Job::LocalState { room, ours, pages, encoded, answer } => {
+            Work::Job(Job::LocalState { room, ours, pages, encoded, answer }) => {
                 if !pages && let Some(key) = store.encode_next(encoded.as_deref()) {
                     return Some(Job::LocalState { room, ours, pages, encoded: Some(key), answer });
                 }
@@ -154,6 +182,25 @@ impl Backlog {
                 if answer.send(state.clone()).is_ok() {
                     store.state_sent(now, &state);
                 }
+                None
+            }
+            Work::Job(Job::Order { order, answer }) => {
+                match order {
+                    TransferOrder::Begin => transfers.joined(now),
+                    TransferOrder::Leave => transfers.leave(now, store),
+                    #[cfg(feature = "http")]
+                    TransferOrder::Imported => transfers.imported(now, store),
+                }
+                let _ = answer.send(());
+                None
+            }
+            Work::Job(Job::Barrier { answer }) => {
+                let _ = answer.send(());
+                None
+            }
+            Work::Job(Job::Tick) => {
+                self.has_tick = false;
+                store.handle(now, Input::Tick);
                 None
             }
         }

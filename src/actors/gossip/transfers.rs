@@ -24,7 +24,7 @@ type Answer = oneshot::Sender<Option<Envelope<Response>>>;
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Gossip {
-    /// Starts catching up after the first join attempt. The order goes through the mailbox, behind the join's state.
+    /// Starts catching up after the first join attempt. The order goes through the backlog, behind the join's state.
     pub(super) fn await_join(&self, ctx: &mut Context<Self>) {
         let mut joined = self.membership.joined.subscribe();
         let address = ctx.address();
@@ -57,8 +57,8 @@ impl Gossip {
             ctx.spawn(response.into_actor(self).map(move |result, this, ctx| {
                 let pairs = result.as_ref().map(|response| response.pairs.clone()).unwrap_or_default();
                 let state = GossipStore::begin_page(pairs);
-                this.backlog
-                    .extend([Job::State { state, _permit: None }, Job::Response { id, result: Box::new(result) }]);
+                this.backlog.push(Job::State { state, _permit: None });
+                this.backlog.push(Job::Response { id, result: Box::new(result) });
                 this.work(ctx);
             }));
         }
@@ -95,28 +95,24 @@ impl Handler<TransferRequest> for Gossip {
         let (answer, deferred) = deferred();
         let answer = if request.header.must_save { self.after_saving(answer, ctx) } else { answer };
         let state = GossipStore::begin_page(request.pairs);
-        self.backlog
-            .extend([Job::State { state, _permit: None }, Job::Request { request: Box::new(request.header), answer }]);
+        self.backlog.push(Job::State { state, _permit: None });
+        self.backlog.push(Job::Request { request: Box::new(request.header), answer });
         self.work(ctx);
         deferred
     }
 }
 
 impl Handler<TransferOrder> for Gossip {
-    type Result = ();
+    type Result = Deferred<()>;
 
-    fn handle(&mut self, order: TransferOrder, ctx: &mut Self::Context) {
-        let now = self.shared.now();
-        match order {
-            TransferOrder::Begin => self.transfers.joined(now),
-            TransferOrder::Leave => {
-                self.shared.refuse_changes();
-                self.transfers.leave(now, &self.shared.store());
-            }
-            #[cfg(feature = "http")]
-            TransferOrder::Imported => self.transfers.imported(now, &self.shared.store()),
+    fn handle(&mut self, order: TransferOrder, ctx: &mut Self::Context) -> Self::Result {
+        if matches!(order, TransferOrder::Leave) {
+            self.shared.refuse_changes();
         }
+        let (answer, deferred) = deferred();
+        self.backlog.push(Job::Order { order, answer });
         self.work(ctx);
+        deferred
     }
 }
 
@@ -128,7 +124,7 @@ impl Handler<Batch<SaveKey>> for Gossip {
         for SaveKey { key, id } in batch.into_items() {
             self.transfers.save(now, &self.shared.store(), key, id);
         }
-        self.work(ctx);
+        self.pump(ctx);
     }
 }
 
@@ -137,7 +133,7 @@ impl Handler<SkipCatchUp> for Gossip {
 
     fn handle(&mut self, _: SkipCatchUp, ctx: &mut Self::Context) -> Self::Result {
         let ended = self.transfers.skip(self.shared.now(), &self.shared.store());
-        self.work(ctx);
+        self.pump(ctx);
         ended
     }
 }
@@ -148,7 +144,7 @@ impl Handler<ReviewRosters> for Gossip {
     fn handle(&mut self, ReviewRosters(purpose): ReviewRosters, ctx: &mut Self::Context) -> Self::Result {
         let (id, result) = self.reviews.register();
         self.transfers.order_review(id, purpose);
-        self.work(ctx);
+        self.pump(ctx);
         result
     }
 }

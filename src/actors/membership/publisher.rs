@@ -41,8 +41,6 @@ pub(super) struct Publisher {
     pub(super) peers_read_own_types: bool,
     /// Peer states dropped because the store was overloaded.
     pub(super) states_dropped: u64,
-    /// Peer updates dropped because the store was overloaded.
-    pub(super) updates_dropped: u64,
 }
 
 impl Publisher {
@@ -57,7 +55,6 @@ impl Publisher {
             logged: (BTreeMap::new(), now),
             peers_read_own_types: false,
             states_dropped: 0,
-            updates_dropped: 0,
         }
     }
 
@@ -177,7 +174,7 @@ impl Publisher {
             ("push_pull_turned_away", stats.push_pulls_rejected),
             ("push_pull_incompatible", stats.merges_refused),
             ("push_pull_store_overloaded", self.states_dropped),
-            ("updates_store_overloaded", self.updates_dropped),
+            ("updates_store_overloaded", self.shared.updates_dropped.load(Ordering::Relaxed)),
         ] {
             if count > 0 {
                 refused.insert(reason, count);

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use actix::{Actor, Addr, Context, Handler, Recipient};
@@ -44,8 +44,10 @@ pub(crate) struct MembershipShared {
     pub(crate) queue: Arc<PacketQueue>,
     /// Sends packets. It is also given the members' addresses, which get higher rate limits than unknown peers.
     pub(crate) network: Arc<dyn Transport>,
-    /// Memory budget for peers' states and updates that are queued for the store.
+    /// Memory budget for peers' states until they are merged, and for their updates in the store's mailbox.
     pub(crate) states: ByteBudget,
+    /// Peer updates dropped because the store was overloaded.
+    pub(crate) updates_dropped: AtomicU64,
     pub(crate) members: Arc<ArcSwap<Members>>,
     /// Signals that a member in `members` has died, left or returned.
     pub(crate) departures: watch::Sender<()>,

@@ -111,6 +111,7 @@ fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Membe
         queue: Arc::default(),
         network: Arc::new(network),
         states: ByteBudget::default(),
+        updates_dropped: 0.into(),
         members,
         events: EventHub::default(),
         streams: actix::Context::<TransportActor>::new().address().recipient(),

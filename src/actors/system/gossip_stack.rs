@@ -261,6 +261,7 @@ pub(super) fn start_gossip(
         queue,
         network,
         states: ByteBudget::new(MAX_QUEUED_STATE_BYTES),
+        updates_dropped: 0.into(),
         members: members.clone(),
         events: events.clone(),
         streams: transport_context.address().recipient(),

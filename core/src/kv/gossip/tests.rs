@@ -7,6 +7,7 @@ pub(super) mod compact_protocol;
 #[cfg(test)]
 pub(super) mod convergence;
 mod deletes;
+mod inbox;
 mod invalid_input;
 mod keyless;
 mod model;
