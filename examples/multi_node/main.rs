@@ -33,6 +33,7 @@
 //! | `peer.rs` | one node, in this process or as an `annulus agent` |
 //! | `http.rs` | HTTP requests to agents and to the old store |
 //! | `workload.rs` | lookups, writes, and the checks for lost writes and instances |
+//! | `pace.rs` | slows the workload down on a busy machine |
 //! | `removals.rs` | removals of entries and keys, and the check that they stay removed |
 //! | `screen.rs` | terminal output |
 
@@ -44,6 +45,7 @@ mod fleet;
 mod flip;
 mod guided;
 mod http;
+mod pace;
 mod peer;
 mod removals;
 mod scenario;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::fleet::Slot;
+use crate::pace::Pace;
 use crate::peer::{Peer, peer};
 use crate::screen::Summary;
 use crate::workload::{Acknowledged, Counts};
@@ -59,13 +60,19 @@ pub struct Removals {
 
 impl Removals {
     /// Lets the nodes take turns to write, remove and read, until `stop` is set.
-    pub async fn run(slots: Vec<Arc<Slot>>, counts: Arc<Counts>, writes: Acknowledged, stop: Arc<AtomicBool>) -> Self {
+    pub async fn run(
+        slots: Vec<Arc<Slot>>,
+        counts: Arc<Counts>,
+        writes: Acknowledged,
+        pace: Arc<Pace>,
+        stop: Arc<AtomicBool>,
+    ) -> Self {
         let mut removals = Self::default();
         for (number, slot) in (0..).zip(slots.iter().cycle()) {
             if stop.load(Ordering::Acquire) {
                 break;
             }
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            pace.pause(Duration::from_millis(200)).await;
             let Ok(_working) = slot.working.try_read() else { continue };
             let is_alive = || !slot.killed.load(Ordering::Acquire);
             let peer = slot.peer.load_full().filter(|_| is_alive() && slot.settled.load(Ordering::Acquire));

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use annulus::{Operation, key_hash};
 
 use crate::fleet::Slot;
+use crate::pace::Pace;
 use crate::peer::{Peer, RING};
 use crate::removals::Removals;
 
@@ -53,9 +54,13 @@ pub struct Workload {
 impl Workload {
     /// Starts the workload on all nodes.
     pub fn start(slots: &[Arc<Slot>]) -> Self {
-        let (counts, acknowledged, stop): (Arc<Counts>, Acknowledged, Arc<AtomicBool>) = Default::default();
+        let counts = Arc::<Counts>::default();
+        let acknowledged = Acknowledged::default();
+        let stop = Arc::<AtomicBool>::default();
+        let pace = Arc::<Pace>::default();
+        let removals = Removals::run(slots.to_vec(), counts.clone(), acknowledged.clone(), pace.clone(), stop.clone());
         let mut workload = Self {
-            removals: tokio::spawn(Removals::run(slots.to_vec(), counts.clone(), acknowledged.clone(), stop.clone())),
+            removals: tokio::spawn(removals),
             counts,
             acknowledged,
             expected: Arc::new(Mutex::new(slots.iter().map(|slot| slot.id.clone()).collect())),
@@ -65,18 +70,20 @@ impl Workload {
         };
         for slot in slots {
             let tasks = [
-                tokio::spawn(look_up(slot.clone(), workload.counts.clone(), workload.stop.clone())),
+                tokio::spawn(look_up(slot.clone(), workload.counts.clone(), pace.clone(), workload.stop.clone())),
                 tokio::spawn(write(
                     slot.clone(),
                     workload.counts.clone(),
                     workload.acknowledged.clone(),
+                    pace.clone(),
                     workload.stop.clone(),
                 )),
-                tokio::spawn(watch_outbox(slot.clone(), workload.counts.clone(), workload.stop.clone())),
+                tokio::spawn(watch_outbox(slot.clone(), workload.counts.clone(), pace.clone(), workload.stop.clone())),
                 tokio::spawn(watch_ring(
                     slot.clone(),
                     workload.expected.clone(),
                     workload.lost_instances.clone(),
+                    pace.clone(),
                     workload.stop.clone(),
                 )),
             ];
@@ -125,10 +132,10 @@ async fn missing(peer: &Peer, acknowledged: &BTreeMap<String, BTreeMap<String, u
 }
 
 /// Looks up varying keys: thousands per second in this process, or one HTTP request at a time on an agent.
-async fn look_up(slot: Arc<Slot>, counts: Arc<Counts>, stop: Arc<AtomicBool>) {
+async fn look_up(slot: Arc<Slot>, counts: Arc<Counts>, pace: Arc<Pace>, stop: Arc<AtomicBool>) {
     let mut number = 0_u64;
     while !stop.load(Ordering::Acquire) && !slot.killed.load(Ordering::Acquire) {
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        pace.pause(Duration::from_millis(2)).await;
         let _working = slot.working.read().await;
         let Some(peer) = slot.peer.load_full().filter(|_| slot.settled.load(Ordering::Acquire)) else { continue };
         match &*peer {
@@ -159,18 +166,26 @@ async fn look_up(slot: Arc<Slot>, counts: Arc<Counts>, stop: Arc<AtomicBool>) {
 }
 
 /// Runs compare-and-swaps on keys that all nodes share. A new key every second keeps the values small.
-async fn write(slot: Arc<Slot>, counts: Arc<Counts>, acknowledged: Acknowledged, stop: Arc<AtomicBool>) {
+async fn write(
+    slot: Arc<Slot>,
+    counts: Arc<Counts>,
+    acknowledged: Acknowledged,
+    pace: Arc<Pace>,
+    stop: Arc<AtomicBool>,
+) {
     let started = Instant::now();
     let mut number = 0_u64;
     while !stop.load(Ordering::Acquire) && !slot.killed.load(Ordering::Acquire) {
-        tokio::time::sleep(Duration::from_millis(40)).await;
+        pace.pause(Duration::from_millis(40)).await;
         let _working = slot.working.read().await;
         let Some(peer) = slot.peer.load_full().filter(|_| slot.settled.load(Ordering::Acquire)) else { continue };
         number += 1;
         let key = format!("writes-{:04}", started.elapsed().as_secs());
         let entry = format!("{}-{number}", slot.id);
+        let begun = Instant::now();
         match peer.write(&key, &entry, Some(number)).await {
             Ok(()) => {
+                pace.record_write(begun.elapsed());
                 counts.cas.fetch_add(1, Ordering::Relaxed);
                 if let Ok(mut acknowledged) = acknowledged.lock() {
                     acknowledged.entry(key).or_default().insert(entry, number);
@@ -187,10 +202,11 @@ async fn watch_ring(
     slot: Arc<Slot>,
     expected: Arc<Mutex<BTreeSet<String>>>,
     lost: Arc<Mutex<BTreeSet<(String, String)>>>,
+    pace: Arc<Pace>,
     stop: Arc<AtomicBool>,
 ) {
     while !stop.load(Ordering::Acquire) && !slot.killed.load(Ordering::Acquire) {
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        pace.pause(Duration::from_millis(50)).await;
         let _working = slot.working.read().await;
         let Some(peer) = slot.peer.load_full().filter(|_| slot.settled.load(Ordering::Acquire)) else { continue };
         let wanted = expected.lock().map(|expected| expected.clone()).unwrap_or_default();
@@ -207,9 +223,9 @@ async fn watch_ring(
 }
 
 /// Tracks the largest mirror outbox.
-async fn watch_outbox(slot: Arc<Slot>, counts: Arc<Counts>, stop: Arc<AtomicBool>) {
+async fn watch_outbox(slot: Arc<Slot>, counts: Arc<Counts>, pace: Arc<Pace>, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::Acquire) && !slot.killed.load(Ordering::Acquire) {
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        pace.pause(Duration::from_millis(20)).await;
         let Some(peer) = slot.peer.load_full() else { continue };
         if let Ok(Some(view)) = peer.migration().await {
             counts.outbox_max.fetch_max(view.outbox_len as u64, Ordering::Relaxed);
