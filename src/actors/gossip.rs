@@ -142,8 +142,8 @@ impl Gossip {
         self.has_yielded = self.backlog.work(&self.shared, &self.membership, &mut self.transfers);
         self.pump(ctx);
         if self.has_yielded {
-            // Only `wait` is sure to give up the thread, because actix may poll a spawned future twice in a row. The next
-            // slice is spawned, so that the mailbox and the actor's other futures have their turn before it.
+            // Only `wait` is sure to give up the thread, because actix may poll a spawned future twice in a row. The
+            // next slice is spawned, so that the mailbox and the actor's other futures have their turn before it.
             let turn = tokio::task::yield_now().into_actor(self);
             ctx.wait(turn.map(|(), _, ctx: &mut Context<Self>| {
                 ctx.spawn(wrap_future(async {}).map(|(), this: &mut Self, ctx| {

@@ -3,8 +3,8 @@
 //! A node that keeps up does everything in the order of arrival. For a node that is behind, three rules apply:
 //!
 //! 1. Heartbeats and changes of rings go first, and have limits of their own. Lookups therefore never wait for values.
-//! 2. A broadcast is skipped if a copy of it is waiting. Gossip sends about a dozen copies, and the store recognises only
-//!    those that closely follow the first.
+//! 2. A broadcast is skipped if a copy of it is waiting. Gossip sends about a dozen copies, and the store recognises
+//!    only those that closely follow the first.
 //! 3. A peer's comparison is skipped if one is waiting. Each would make its sender repeat the updates that are waiting
 //!    here, so the work would grow with the delay.
 //!
