@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use actix::Addr;
 use annulus_core::backoff::Backoff;
 use annulus_core::clock::Now;
+use annulus_core::guide::MirrorSettings;
 use annulus_core::kv::{
     BoxFuture, CasAction, CasFn, Codecs, Decide, Entry, LwwMap, SharedStore, Store, StoreName, Watch,
 };
@@ -13,7 +14,6 @@ use futures_util::StreamExt as _;
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::actors::config_watcher::RuntimeView;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::migration::multi_store::MultiStore;
 use crate::actors::protocol::{Drill, Fault};
@@ -112,11 +112,10 @@ impl Bench {
         Self { shared, mirror, multi, asked, consul, gossip, deaths, guarded }
     }
 
+    /// Flips as the commit of a guided migration does, whatever the gates show by then.
     async fn flip(&self, to: StoreName) {
-        let mut runtime = RuntimeView { hash: "test".to_owned(), ..RuntimeView::default() };
-        runtime.config.multi_kv_config.primary = Some(to);
-        self.shared.runtime.store(Arc::new(runtime));
-        self.mirror.send(RuntimeReloaded).await.unwrap();
+        let runtime = RuntimeMulti { primary: Some(to), mirror_enabled: None };
+        self.mirror.send(GuidedSettings(MirrorSettings { runtime, guided: true, retired: false })).await.unwrap();
         self.shared.view.wait_for(|view| self.shared.config.name(view.primary) == to).await;
     }
 
