@@ -38,7 +38,7 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Returns the store that the fleet is about to stop reading, or is not to read. The decision must not depend on it.
+    /// Returns the store that a flip or a return leaves. The decision must not depend on that store.
     #[must_use]
     pub fn abandoned_store(&self) -> Option<StoreName> {
         let Epoch { stage, goal, from, to, .. } = self.epoch;

@@ -57,6 +57,7 @@ impl MultiCore {
             self.sizes.forget_learned_limits();
             self.backfill.start(shared, now);
         } else {
+            self.repair.mirror_ended(shared, now);
             self.restore.cancel(shared);
             self.backfill.cancel(shared);
             retract::cancel(shared);

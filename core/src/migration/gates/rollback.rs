@@ -13,8 +13,8 @@ use crate::migration::model::status::{Gate, MigrationStatus, Rollback};
 
 /// Returns the reason why a flipped node blocks a guided rollback, if it does.
 ///
-/// The gates decide, because `Stale` includes an old store that is only unverified, and a node whose configuration lists
-/// the new store first reports `Safe` for the wrong store.
+/// The gates decide, because `Stale` includes an old store that is only unverified, and a node whose configuration
+/// lists the new store first reports `Safe` for the wrong store.
 #[must_use]
 pub fn rollback_objection(status: &MigrationStatus) -> Option<Objection> {
     let new_store_fails = status.gates.iter().any(|gate| gate.name == PRIMARY && !gate.open);

@@ -171,8 +171,9 @@ gates! {
     MAJORITY = "majority", Coordinator, EVERY_STEP, "The node sees more than half of the participating nodes",
         "Use another node, or override the gate if the missing nodes are dead";
     ROLLBACK = "rollback", Coordinator, &[Rollback],
-        "The old store is not known to lack data and, unless the new store has failed, has the same values. This gate is \
-        reported, and overridden, in place of the nodes' other gates that block a rollback", "Run `annulus migrate status` on the named node";
+        "The old store is not known to lack data and, unless the new store has failed, has the same values. This gate \
+        is reported, and overridden, in place of the nodes' other gates that block a rollback",
+        "Run `annulus migrate status` on the named node";
     LEFTOVERS = "leftovers", Leader, &[Seal, Abort],
         "A final comparison finds the same values in both stores. An abort needs it only after a flip",
         "Run `annulus migrate resolve`";

@@ -7,7 +7,7 @@
 //!
 //! Another node may have deleted a known key, and only watchers are notified of that. With mirroring on, all live data
 //! reaches the new primary anyway, so the node first lists both stores and forgets the keys that neither has. It waits
-//! for the old primary only while a key is missing. If that listing fails, the flip proceeds and carries over everything.
+//! for the old primary only while a key is missing. If that listing fails, the flip carries over everything.
 //!
 //! Open gates rest on the node's last comparison. The node reads the migration record in the new primary before it
 //! trusts them, in case another node has just restarted.

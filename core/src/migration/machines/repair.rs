@@ -120,6 +120,13 @@ impl Repair {
         shared.flip_unrecorded &= reports;
     }
 
+    /// Records that the node has stopped mirroring before a flip, which outdates the other nodes' comparisons.
+    pub(crate) fn mirror_ended(&mut self, shared: &mut Shared, now: Now) {
+        if shared.durable.primary == Side::A && !shared.durable.waiting {
+            self.begin_round(shared, Vec::new(), true, now);
+        }
+    }
+
     /// Records in both stores that this node has left. It must have delivered its outbox, and write nothing more.
     pub(crate) fn leave(&mut self, shared: &mut Shared, now: Now) {
         if std::mem::replace(&mut self.is_leaving, true) {

@@ -4,8 +4,8 @@
 //! long as a mirrored write may take.
 //!
 //! Equal stores stay equal while every node mirrors. A result therefore holds until the *circumstances* change: a node
-//! starts, stops or begins to mirror, or a store is restored or repaired. The `parity` gate is then unknown until the
-//! next sweep ends. Sweeps also repeat, for changes that leave no such sign.
+//! starts, stops or changes its mirror setting, or a store is restored or repaired. The `parity` gate is then unknown
+//! until the next sweep ends. Sweeps also repeat, for changes that leave no such sign.
 //!
 //! A flip is no such change, and neither is an outage of the primary. Otherwise each node's flip would hold up all
 //! others, and a fleet could not finish leaving a store that has failed.
@@ -108,7 +108,7 @@ impl Sweep {
         *self = Self { started: self.started, requested, due, awaited, ..Self::default() };
     }
 
-    /// Handles this node's flip, which was requested `took` ago. A result without differences holds for both directions.
+    /// Handles this node's flip, which was requested `took` ago. A result without differences stays valid.
     ///
     /// Changes through different primaries can race, so a sweep follows soon. A rollback that has waited for a sweep
     /// leaves that to the routine ones.

@@ -50,7 +50,7 @@ pub struct Record {
 pub(crate) struct Report {
     /// When the report was written, in Unix seconds.
     pub(crate) at: i64,
-    /// When the node last started, flipped or began to mirror, in Unix milliseconds, or [`LEFT`].
+    /// When the node last started, flipped or changed its mirror setting, in Unix milliseconds, or [`LEFT`].
     pub(crate) since: i64,
     pub(crate) primary: StoreName,
     /// The Unix second until which the node may have deletes queued for the secondary. Added in format 9.
@@ -66,7 +66,7 @@ impl Report {
         self.since == LEFT
     }
 
-    /// Returns a number that changes when the node starts, leaves or begins to mirror, but not when it flips.
+    /// Returns a number that changes when the node starts, leaves or changes its mirror setting, but not when it flips.
     fn mirror_run(&self) -> i64 {
         self.mirrors_since.unwrap_or(self.since)
     }

@@ -71,7 +71,7 @@ impl Facts<'_> {
         Some(MigrationProblem { code: MigrationFault::FlipBlocked, subject: flip.to.to_string(), text })
     }
 
-    /// Reports a gate that keeps the runtime file from turning the mirror on or off. Such a gate does not open by itself.
+    /// Reports a gate that keeps the runtime file from turning the mirror on or off. It needs an operator at once.
     fn mirror_change_blocked(&self, now: Now) -> Option<MigrationProblem> {
         let gate = self.held_mirror_change(now)?;
         let other = self.shared.other_name();

@@ -97,6 +97,21 @@ fn a_restart_just_before_the_flip_needs_a_new_comparison() {
 }
 
 #[test]
+fn a_mirror_that_was_just_turned_off_needs_a_new_comparison() {
+    let mut fleet = Fleet::ready_to_flip(3);
+    let off = RuntimeMulti { primary: None, mirror_enabled: Some(false) };
+    fleet.nodes[2].file = off;
+    fleet.run(secs(2));
+    let value = register(&fleet);
+    fleet.stores.put(Side::A, "data/unmirrored", &value);
+
+    fleet.order(StoreName::MEMBERLIST);
+    fleet.nodes[2].file = off;
+    fleet.run(secs(5));
+    assert_eq!(fleet.readers(Side::B), 0);
+}
+
+#[test]
 fn a_comparison_for_which_a_flip_waits_is_not_postponed() {
     let mut fleet = Fleet::ready_to_flip(20);
     fleet.restart(0);
