@@ -32,7 +32,7 @@ const PROBE: &str = "app/map/probe";
 struct Course {
     goal: Stage,
     fault: Option<Strike>,
-    /// When each node gets its file. A command goes to the first of these nodes.
+    /// When each node gets its file, or the leader its command.
     orders: [Duration; NODES],
 }
 
@@ -54,13 +54,15 @@ pub(crate) fn take_step(world: &mut World, goal: Stage) -> Result<()> {
 fn draw(world: &mut World, goal: Stage) -> Course {
     // A rollback needs the old store.
     let may_lose_old_store = goal == Stage::Flipped && world.setup.old != StoreKind::Memberlist;
+    let is_guided = world.setup.method == Method::Guided;
     let rng = &mut world.rng;
     let mut up_to = |limit: Duration| Duration::from_millis(rng.random_range(0..=limit.as_millis() as u64));
 
-    let spread = up_to(8 * SECOND);
+    let spread = if is_guided { Duration::ZERO } else { up_to(8 * SECOND) };
     let offsets = [(); NODES].map(|()| up_to(spread));
-    let early = up_to(40 * SECOND);
-    let late = up_to(spread + SECOND);
+    let lead = up_to(40 * SECOND);
+    // A node is busy with its file only for a moment, and a guided step takes about two seconds.
+    let lag = up_to(if is_guided { 2 * SECOND } else { SECOND / 4 });
     let slow_node = Hindrance::SlowNode(SlowNode {
         number: rng.random_range(0..NODES),
         slice: *[SECOND / 100, SECOND / 20].choose(rng).unwrap(),
@@ -71,23 +73,18 @@ fn draw(world: &mut World, goal: Stage) -> Course {
     };
     let hindrance = *choices.choose(rng).unwrap();
 
-    let strikes_first = rng.random();
-    let at = if strikes_first { Duration::ZERO } else { late };
     let has_fault = world.setup.faults && (goal == Stage::Flipped || rng.random());
-    let first = offsets.into_iter().min().unwrap();
-    let delay = if has_fault && strikes_first { early } else { Duration::ZERO };
-    Course {
-        goal,
-        fault: has_fault.then_some(Strike { at, hindrance }),
-        orders: offsets.map(|offset| delay + offset - first),
-    }
+    let strikes_first = has_fault && rng.random();
+    let orders = offsets.map(|offset| if strikes_first { lead + offset } else { offset });
+    let at = if strikes_first { Duration::ZERO } else { *orders.choose(rng).unwrap() + lag };
+    Course { goal, fault: has_fault.then_some(Strike { at, hindrance }), orders }
 }
 
 /// Takes the step, checks that it ends in time and that all nodes then serve, and ends the fault.
 fn run(world: &mut World, course: Course) -> Result<()> {
     let overrides = prepare(world, course.goal)?;
     world.note(format!("TIMED {course:?}"));
-    let leader = (0..NODES).min_by_key(|number| course.orders[*number]).unwrap();
+    let leader = world.rng.random_range(0..NODES);
     let ordered = give_orders(world, course, leader, overrides)?;
 
     let mut since = ordered;
