@@ -179,11 +179,15 @@ mod slow {
         fleet.old.state().rejects_every = Some(1);
         fleet.old.state().requests.clear();
         fleet.cluster.advance(120 * SECOND);
-        assert!(fleet.reason("parity").contains("429"), "{}", fleet.reason("parity"));
+        // The last result holds while the old store fails.
+        let status = fleet.cluster.node(0).migration().unwrap();
+        let parity = status.gates.iter().find(|gate| gate.name == "parity").unwrap();
+        assert!(parity.open && parity.warning.as_ref().is_some_and(|text| text.contains("429")), "{parity:?}");
         assert!(fleet.old.state().requests.len() < 25, "the node backs off");
 
         fleet.old.state().rejects_every = None;
-        fleet.wait_until_safe();
+        fleet.cluster.until("all keys have been read", || fleet.old.state().keys_read >= 1000);
+        fleet.cluster.advance(10 * SECOND);
         assert_eq!(fleet.old.state().keys_read, 1000);
     }
 
