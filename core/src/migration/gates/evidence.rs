@@ -88,13 +88,12 @@ impl Facts<'_> {
         let members = self.members;
         let live = self.heartbeats.live(shared, now);
         let names: Vec<_> = members.unwrap_or_default().iter().map(|peer| &peer.name).collect();
-        let all_report = all_report(shared, self.heartbeats, members, now);
         Circumstances {
             record: shared.durable.record.known.clone(),
             live: digest(&(&live, &names)),
-            all_mirror: all_report || self.evidence_gate(HEARTBEATS, now).is_none_or(|gate| gate.open),
+            all_mirror: self.evidence_gate(HEARTBEATS, now).is_none_or(|gate| gate.open),
             nodes: live.iter().map(|(_, instances)| instances.len()).fold(names.len().max(1), usize::max),
-            all_report,
+            all_report: all_report(shared, self.heartbeats, members, now),
         }
     }
 

@@ -116,8 +116,9 @@ pub(crate) struct Circumstances {
 impl Circumstances {
     /// Returns whether stores that were equal under the `earlier` circumstances may differ now.
     pub(crate) fn have_changed_since(&self, earlier: &Self) -> bool {
+        // Heartbeats are the only sign of a node that does not report. A flip discards that evidence.
         self.live != earlier.live
-            || self.all_mirror != earlier.all_mirror
+            || (!self.all_report && self.all_mirror != earlier.all_mirror)
             || self.all_report != earlier.all_report
             || self.record.has_changed_since(&earlier.record)
     }
