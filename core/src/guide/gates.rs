@@ -63,9 +63,8 @@ pub(super) fn closed(
     let is_excused =
         |why: &Objection| transition == Transition::Soak && status.secondary_fails && awaits_secondary(why);
     let of_stores = status.gates.iter().filter_map(|gate| Some((&*gate.name, gate.objection.as_ref()?)));
-    let of_stores = of_stores.filter(|(_, why)| !is_excused(why));
     let all = of_stores.chain(extra_blockers.iter().map(|(gate, objection)| (*gate, objection)));
-    let closed = all.filter(|(gate, _)| transition.waits_for(gate));
+    let closed = all.filter(|(gate, why)| transition.waits_for(gate) && !is_excused(why));
     closed.map(|(gate, objection)| (gate.to_owned(), objection.clone())).collect_map()
 }
 
@@ -77,5 +76,7 @@ const fn awaits_secondary(objection: &Objection) -> bool {
             | Objection::OutboxWaits { .. }
             | Objection::MirrorLags { .. }
             | Objection::NotCompared { .. }
+            // The heartbeats of the nodes that have not flipped wait for that store first.
+            | Objection::StaleRing { .. }
     )
 }

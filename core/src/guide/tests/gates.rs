@@ -192,11 +192,12 @@ fn a_soak_does_not_wait_for_an_old_store_that_has_failed() {
         Gate::new("parity", Err(Objection::NotCompared { age_ms: None, error: None })),
         Gate::new("propagation", Err(Objection::NoBeacon)),
     ];
+    let stale = [("watch", Objection::StaleRing { ring: "ring".to_owned(), age_ms: 32_000 })];
     let blockers = |secondary_fails, transition| {
         let status = MigrationStatus { gates: gates.clone(), secondary_fails, ..super::status_at(Stage::Flipped) };
-        closed(&status, &[], transition).into_keys().collect::<Vec<_>>()
+        closed(&status, &stale, transition).into_keys().collect::<Vec<_>>()
     };
     assert_eq!(blockers(true, Transition::Soak), ["propagation"]);
-    assert_eq!(blockers(false, Transition::Soak), ["outbox", "parity", "propagation"]);
+    assert_eq!(blockers(false, Transition::Soak), ["outbox", "parity", "propagation", "watch"]);
     assert_eq!(blockers(true, Transition::Flip), ["outbox", "parity", "propagation"]);
 }
