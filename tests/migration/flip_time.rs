@@ -19,7 +19,7 @@ const WRITE_PERIOD: Duration = Duration::from_millis(100);
 /// Changes a node's own entry in a key that all nodes share.
 async fn keep_writing(node: Node, offset: Duration, period: Duration) {
     tokio::time::sleep(offset).await;
-    for rate in 0_u32.. {
+    for rate in 0..=u32::MAX {
         let insert = |map: &mut LwwMap<u32>| {
             map.insert(node.now(), node.id(), rate);
             Ok::<(), String>(())
