@@ -250,7 +250,9 @@ impl Sweep {
 
     /// Returns how long a due sweep waits for the circumstances to settle. The fewer reads it costs, the shorter.
     fn postponement(&self, shared: &Shared, circumstances: &Circumstances, keys: usize) -> Duration {
-        let is_routine = self.last.as_ref().is_some_and(|last| !circumstances.have_changed_since(&last.circumstances));
+        // After a quick restart, the circumstances look unchanged until the node learns of the new report.
+        let is_routine = self.postponed_since.is_none()
+            && self.last.as_ref().is_some_and(|last| !circumstances.have_changed_since(&last.circumstances));
         let reads = keys.saturating_mul(circumstances.nodes);
         if reads < MIN_POSTPONED_READS || is_routine || self.is_requested() || self.awaited.is_some() {
             return Duration::ZERO;
