@@ -142,8 +142,8 @@ fn a_guided_flip_waits_for_slow_work_and_takes_about_the_expected_time() {
     fleet.order(GuideOrder { canary, ..GuideOrder::to(Stage::Flipped) });
     let took = fleet.until_ended_at(Stage::Flipped);
 
-    // One comparison after the backfill, the leader's, and the canary's backfill and comparison.
-    let expected = Duration::from_millis(inventory.copy_ms + 4 * inventory.compare_ms);
+    // One comparison after the backfill, and the canary's backfill.
+    let expected = Duration::from_millis(inventory.copy_ms + 2 * inventory.compare_ms);
     println!("SOAK slow: the flip took {took:.0?}, and the plan expected {expected:.0?}");
     assert!((0.7..1.3).contains(&took.div_duration_f64(expected)), "took {took:?}, expected {expected:?}");
 }
@@ -188,19 +188,19 @@ mod slow {
 
     #[test]
     fn the_final_comparison_shows_progress_and_gives_way_to_another_order() {
-        let fleet = Fleet::start(1, |_| {});
-        fleet.order(GuideOrder::to(Stage::Shadow));
-        wait_for(&fleet.cluster, 0, Stage::Shadow);
-        fleet.cluster.until("the flip is safe", || fleet.cluster.node(0).preflight().unwrap().safe);
+        let fleet = Fleet::start(1, |config| config.memberlist.durable = false);
+        fleet.order(GuideOrder::to(Stage::Flipped));
+        wait_for(&fleet.cluster, 0, Stage::Flipped);
+        fleet.cluster.until("the rollback is safe", || fleet.cluster.node(0).preflight().unwrap().safe);
 
         *fleet.old.latency.lock() = SLOW;
-        fleet.order(GuideOrder::to(Stage::Flipped));
+        fleet.order(GuideOrder::to(Stage::Sealed));
         fleet.until_blocked_by("a final comparison of both stores: 0 of ", 60 * SECOND);
         fleet.until_blocked_by("a final comparison of both stores: 1", 60 * SECOND);
         assert!(get(&fleet.cluster, "/migration", "text/html").contains("Comparing now"));
 
-        fleet.order(GuideOrder::to(Stage::Wired));
-        assert!(fleet.until_ended_at(Stage::Wired) < 60 * SECOND);
+        fleet.order(GuideOrder { back: true, ..GuideOrder::to(Stage::Shadow) });
+        assert!(fleet.until_ended_at(Stage::Shadow) < 60 * SECOND);
     }
 
     #[test]

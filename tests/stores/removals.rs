@@ -132,6 +132,7 @@ fn with_two_stores(file: &RuntimeFile) -> Cluster {
     let configure = move |_, config: &mut Config| {
         config.kv.set_multi(central(), StoreKind::Memberlist);
         config.runtime_config.file = vec![path.clone()];
+        config.memberlist.durable = false;
     };
     three_nodes().backend("central", MemoryBackend::default()).configure(configure).start()
 }

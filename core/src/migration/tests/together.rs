@@ -101,9 +101,12 @@ fn a_mirror_that_was_just_turned_off_needs_a_new_comparison() {
     let mut fleet = Fleet::ready_to_flip(3);
     let off = RuntimeMulti { primary: None, mirror_enabled: Some(false) };
     fleet.nodes[2].file = off;
-    fleet.run(secs(2));
+    while fleet.nodes[2].core.view().mirror_enabled {
+        fleet.run(Duration::from_millis(50));
+    }
     let value = register(&fleet);
     fleet.stores.put(Side::A, "data/unmirrored", &value);
+    fleet.run(Duration::from_millis(200));
 
     fleet.order(StoreName::MEMBERLIST);
     fleet.nodes[2].file = off;

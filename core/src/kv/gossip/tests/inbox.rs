@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::codecs;
+use super::recreation::ring_like_codec;
 use crate::kv::gossip::inbox::MAX_MESSAGES;
 use crate::kv::gossip::{GossipConfig, GossipStore, Inbox, Work};
 use crate::kv::pair::{KeyValuePair, append_state};
-use crate::ring::RingCodec;
 use crate::wire::compact::{Beat, Compact, CompactMessage};
 use crate::wire::stream::MAX_USER_MESSAGE;
 
@@ -22,7 +22,7 @@ struct Node {
 impl Node {
     fn idle() -> Self {
         let codecs = codecs();
-        codecs.register("ring", Arc::new(RingCodec));
+        codecs.register("ring", Arc::new(ring_like_codec()));
         Self { store: GossipStore::new(GossipConfig::default(), codecs), inbox: Inbox::default() }
     }
 

@@ -20,6 +20,10 @@ fn codec() -> CborCodec<Counts> {
 /// Makes a store treat the key like a ring, so that it merges the old content of a recreated key.
 struct Merging(CborCodec<Counts>);
 
+pub(super) fn ring_like_codec() -> impl Codec {
+    Merging(codec())
+}
+
 impl Codec for Merging {
     fn id(&self) -> &str {
         self.0.id()
@@ -201,7 +205,7 @@ fn pairs_without_a_time_or_with_an_impossible_cutoff_are_merged() {
 fn with_merging_member(seed: u64) -> Cluster {
     let mut cluster = Cluster::counting(seed);
     cluster.stores[3] =
-        Cluster::new(4, |codecs| codecs.register(KEY, Arc::new(Merging(codec()))), seed).stores.remove(3);
+        Cluster::new(4, |codecs| codecs.register(KEY, Arc::new(ring_like_codec())), seed).stores.remove(3);
     cluster.stores.iter_mut().for_each(|store| store.set_merging_peers(MergingPeers::Annulus));
     cluster
 }
