@@ -101,7 +101,7 @@ fn fleet_migrates_under_faults_without_losing_an_acknowledged_write() {
 }
 
 /// Builds a fleet with `require_parity` off, which flips even without the mirror.
-fn ungated(seed: u64, nodes: usize, fault: Fault) -> World {
+pub(super) fn ungated(seed: u64, nodes: usize, fault: Fault) -> World {
     fleet_with(seed, nodes, fault, &MultiConfig { require_parity: false, ..config() }, secs(5))
 }
 

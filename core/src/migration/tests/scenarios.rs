@@ -111,7 +111,8 @@ fn ends(mut world: World, primary: Side) -> World {
     for n in 0..world.nodes.len() {
         let node = &world.nodes[n];
         if node.alive && node.go.is_none() && !node.drained && node.view.primary != primary {
-            world.violations.push(format!("node {n} did not end on {primary:?}"));
+            let pending = node.core.status(world.now_of(n)).pending_flip;
+            world.violations.push(format!("node {n} did not end on {primary:?}: {pending:?}"));
         }
     }
     world

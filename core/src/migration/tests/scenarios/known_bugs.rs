@@ -2,7 +2,7 @@
 
 use std::panic::catch_unwind;
 
-use super::super::fleet::{migration, plain_swap, starved};
+use super::super::fleet::{migration, plain_swap, starved, ungated};
 use super::*;
 
 /// Runs the scenarios with `fault` injected, and returns the names of those that fail.
@@ -39,7 +39,7 @@ fn every_fault_is_noticed_by_some_scenario() {
 
 /// Runs a flip with the mirror off, in which the first node to flip makes a one-off write.
 fn written_by_the_first(seed: u64, fault: Fault) -> World {
-    let mut world = fleet(seed, 3, fault);
+    let mut world = ungated(seed, 3, fault);
     for n in 0..3 {
         let at = secs(8 + 6 * n);
         world.plan(at, move |world| world.runtime(n as usize, to(StoreName::MEMBERLIST)));
