@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulus::Node;
-use annulus::config::{ReadyWithoutSeeds, StoreName};
+use annulus::config::StoreName;
 use annulus::kv::LwwMap;
 use annulus::testing::Cluster;
 use annulus_testkit::cluster::runtime_file::{FLIPPED, MIRROR, RuntimeFile};
@@ -36,7 +36,6 @@ fn check_flip_time(nodes: usize) {
         .backend("old", DistantStore::default())
         .configure(move |_, config| {
             config.kv.set_multi("old".parse::<StoreName>().unwrap(), StoreName::MEMBERLIST);
-            config.memberlist.ready_without_seeds = ReadyWithoutSeeds::Always;
             config.runtime_config.file = vec![path.clone()];
             config.runtime_config.period = RELOAD_PERIOD;
             config.rings[0].num_tokens = 4;
