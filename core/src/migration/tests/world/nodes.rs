@@ -54,6 +54,7 @@ pub(crate) struct Node {
     pub(crate) doomed: Option<(u64, Death)>,
     pub(crate) acked: u64,
     pub(crate) failed: u64,
+    has_failed_join: bool,
 }
 
 impl Node {
@@ -116,6 +117,7 @@ impl World {
             doomed: None,
             acked: 0,
             failed: 0,
+            has_failed_join: false,
         });
         let first = millis(self.rng.random_range(0..5000));
         self.push(first, SimEvent::PushPull(n));
@@ -175,7 +177,9 @@ impl World {
         if self.rng.random_bool(0.3) {
             self.user(n, RING, UserOp::Get);
         }
-        if self.rng.random_bool(0.1) {
+        // Like the writer of a real ring, the node repeats a write that failed.
+        if self.rng.random_bool(0.1) || self.nodes[n].has_failed_join {
+            self.nodes[n].has_failed_join = false;
             let stamp = self.stamp(n);
             let map = Map::one(&format!("joined-by-{n}"), stamp, Some(stamp));
             self.user(n, "collectors/joined", UserOp::Join(map));
@@ -330,7 +334,10 @@ impl World {
             return self.violations.push(format!("node {n}: {id:?} was answered twice"));
         };
         match verdict {
-            OpOutcome::Failed(_) => self.nodes[n].failed += 1,
+            OpOutcome::Failed(_) => {
+                self.nodes[n].failed += 1;
+                self.nodes[n].has_failed_join |= matches!(op.want, UserOp::Join(_));
+            }
             OpOutcome::Done => {
                 self.nodes[n].acked += 1;
                 if let UserOp::Delete = op.want {
