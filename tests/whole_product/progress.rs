@@ -23,7 +23,7 @@ pub(crate) const ROLLBACK_TIME: Duration = Duration::from_secs(15);
 /// from the moment at which the last node reads its file.
 pub(crate) const fn flip_time(method: Method) -> Duration {
     match method {
-        Method::Guided => Duration::from_secs(15),
+        Method::Guided => Duration::from_secs(5),
         Method::File | Method::Preflight => Duration::from_secs(1),
     }
 }

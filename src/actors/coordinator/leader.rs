@@ -13,6 +13,7 @@ use super::shared::{GuideShared, STORE_TIMEOUT};
 use crate::actors::protocol::order::GuideOrder;
 use crate::actors::protocol::{CompareStores, ParityResult, SetGoal};
 use crate::actors::supervision::ask::ask_once;
+use crate::task;
 
 /// Number of polls for the nodes' first acknowledgements, and the interval between them: ten seconds in total.
 const MAX_ACK_POLLS: u32 = 20;
@@ -102,7 +103,8 @@ async fn compare(shared: &GuideShared, id: &EpochId) -> Option<ParityResult> {
 }
 
 /// Writes a decision to the first server and to gossip, or only to gossip while that server is unreachable. If a
-/// flip or rollback leaves that server and the write fails in any way, the other store takes its place.
+/// flip or rollback leaves that server and the write fails in any way, the other store takes its place. Once
+/// that server has been late, such a step no longer waits for it.
 async fn issue(shared: &Arc<GuideShared>, proposal: Proposal) -> Result<Chain, String> {
     let now = shared.env.now();
     let abandoned = proposal.abandoned_store();
@@ -116,11 +118,20 @@ async fn issue(shared: &Arc<GuideShared>, proposal: Proposal) -> Result<Chain, S
             Err(reason) => CasAction::Abort(reason),
         }
     };
-    let server = &shared.servers[0];
-    let is_abandoned = abandoned == Some(server.name());
+    let server = shared.servers[0].name();
+    let is_abandoned = abandoned == Some(server);
     let limit = if is_abandoned { ABANDONED_TIMEOUT } else { STORE_TIMEOUT };
-    let late = StoreError::timeout(server.name(), limit);
-    match tokio::time::timeout(limit, server.cas(&shared.key, Box::new(write))).await.unwrap_or(Err(late)) {
+    let guide = shared.clone();
+    let request =
+        async move { guide.response_within(limit, server, guide.servers[0].cas(&guide.key, Box::new(write))).await };
+    let is_late = shared.late_stores.lock().contains(&server);
+    let response = if is_abandoned && is_late {
+        task::spawn(request);
+        Err(StoreError::timeout(server, limit))
+    } else {
+        request.await
+    };
+    match response {
         Ok(_) => {}
         Err(StoreError::Aborted(reason)) => return Err(reason),
         Err(error) if is_abandoned => {
@@ -135,7 +146,7 @@ async fn issue(shared: &Arc<GuideShared>, proposal: Proposal) -> Result<Chain, S
             tracing::warn!(target: "annulus::migration", %error,
                 "the store is unavailable; writing the migration decision to gossip only");
         }
-        Err(error) => return Err(format!("{} rejected the migration decision: {error}", server.name())),
+        Err(error) => return Err(format!("{server} rejected the migration decision: {error}")),
     }
     shared.state.lock().recorded(&decision, now);
     if let Err(error) = shared.gossip_store.join(&shared.key, shared.value_of(decision.chain().clone())).await {

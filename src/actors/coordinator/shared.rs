@@ -1,5 +1,6 @@
 //! State that survives restarts of the guide actor.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use actix::{Addr, Recipient};
 use annulus_core::guide::placeholders::Translation;
 use annulus_core::guide::{Ack, Chain, Coordinator, Countdown, Fleet, Follower, FollowerState, Stage, Step};
-use annulus_core::kv::{CasAction, LwwRegister, SharedStore, Value};
+use annulus_core::kv::{CasAction, LwwRegister, SharedStore, StoreError, StoreName, Value};
 use annulus_core::migration::gate_table::STEADY;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -57,6 +58,8 @@ pub(crate) struct GuideShared {
     pub(crate) events: EventHub,
     /// The file in which this node saves the decision that it follows. `None` unless `node.data_dir` is set.
     pub(crate) state_file: Option<PathBuf>,
+    /// The stores that did not respond in time to the last request for the decisions.
+    pub(crate) late_stores: Mutex<BTreeSet<StoreName>>,
     /// Held while this node makes a decision.
     pub(crate) turn: tokio::sync::Mutex<()>,
     pub(crate) state: Mutex<Coordinator>,
@@ -133,12 +136,27 @@ impl GuideShared {
         Value::new(self.to_stored.apply(chain))
     }
 
+    /// Waits up to `limit` for the response of `store`, and remembers whether it was late.
+    pub(super) async fn response_within<T>(
+        &self,
+        limit: Duration,
+        store: StoreName,
+        request: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let Ok(response) = tokio::time::timeout(limit, request).await else {
+            self.late_stores.lock().insert(store);
+            return Err(StoreError::timeout(store, limit));
+        };
+        self.late_stores.lock().remove(&store);
+        response
+    }
+
     /// Returns the decision chains of the stores that respond within `limit`.
     pub(super) async fn read_decisions(&self, limit: Duration) -> Vec<Chain> {
         let read = |store: &SharedStore| {
             let store = store.clone();
             async move {
-                let found = tokio::time::timeout(limit, store.get_latest(&self.key)).await.ok()?.ok().flatten()?;
+                let found = self.response_within(limit, store.name(), store.get_latest(&self.key)).await.ok()??;
                 self.chain_in(&found.value)
             }
         };

@@ -159,6 +159,7 @@ pub(super) fn start_guide(
         compare: two_stores.mirror.clone().recipient(),
         events: mirror.events.clone(),
         state_file,
+        late_stores: Mutex::default(),
         turn: tokio::sync::Mutex::default(),
         state: Mutex::new(Coordinator::new(settings, follower)),
     });

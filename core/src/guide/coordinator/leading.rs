@@ -43,7 +43,7 @@ impl Proposal {
     pub fn abandoned_store(&self) -> Option<StoreName> {
         let Epoch { stage, goal, from, to, .. } = self.epoch;
         match goal {
-            Stage::Flipped if stage == Stage::Shadow => Some(from),
+            Stage::Flipped if matches!(stage, Stage::Shadow | Stage::Flipped) => Some(from),
             _ => (goal <= stage && goal < Stage::Flipped).then_some(to),
         }
     }
