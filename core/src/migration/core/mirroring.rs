@@ -39,6 +39,17 @@ impl MultiCore {
         }
     }
 
+    /// Corrects the report of a node that mirrored in its last run, and has started without the mirror. With gossip, its
+    /// member says so.
+    pub(super) fn report_missing_mirror(&mut self, now: Now) {
+        let own = &self.shared.config.own;
+        let record = &self.shared.durable.record;
+        let has_mirrored = record.has_report(own) && !record.is_unmirrored(own);
+        if has_mirrored && !self.shared.durable.mirror && !self.facts().uses_gossip() {
+            self.repair.mirror_ended(&mut self.shared, now);
+        }
+    }
+
     /// Turns the mirror on if it is off, and off if it is on.
     pub(super) fn switch_mirror(&mut self, now: Now) {
         let shared = &mut self.shared;

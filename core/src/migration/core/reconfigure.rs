@@ -45,6 +45,7 @@ impl MultiCore {
             self.request_flip(side, now);
         }
         if first {
+            self.report_missing_mirror(now);
             self.restore.check_at_startup(&mut self.shared, now);
             self.after_crash.check_at_startup(&mut self.shared, now);
         }

@@ -6,6 +6,7 @@
 //! copying them.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::facts::Facts;
@@ -17,6 +18,7 @@ use crate::migration::machines::heartbeats::{Evidence, Heartbeats};
 use crate::migration::machines::sweep::findings::Circumstances;
 use crate::migration::model::objection::Objection;
 use crate::migration::model::peers::{Match, Peer, PeerKind, match_instances};
+use crate::migration::model::record::Record;
 use crate::migration::model::status::{Gate, summarize_names};
 use crate::migration::shared::Shared;
 use crate::plural::count;
@@ -34,6 +36,8 @@ struct Evaluation {
     second: i64,
     /// The combined digest of the rings for which the gates are valid.
     digest: u128,
+    /// The migration record for which the gates are valid.
+    record: Arc<Record>,
     gates: Vec<Gate>,
 }
 
@@ -75,10 +79,11 @@ impl Facts<'_> {
         let rings = self.shared.durable.known.values().filter_map(|value| value.downcast_ref::<Desc>());
         let second = now.unix_secs();
         let digest = rings.map(Desc::digest).fold(0, u128::wrapping_add);
+        let record = &self.shared.durable.record.known;
         let mut cached = self.evidence.0.borrow_mut();
-        cached.take_if(|evaluation| evaluation.second != second || evaluation.digest != digest);
-        let evaluation =
-            cached.get_or_insert_with(|| Evaluation { second, digest, gates: self.evaluate_evidence(now) });
+        cached.take_if(|last| last.second != second || last.digest != digest || !Arc::ptr_eq(&last.record, record));
+        let evaluate = || Evaluation { second, digest, record: record.clone(), gates: self.evaluate_evidence(now) };
+        let evaluation = cached.get_or_insert_with(evaluate);
         evaluation.gates.iter().find(|gate| gate.name == name).cloned()
     }
 
@@ -153,6 +158,11 @@ pub(super) fn heartbeats_gate(facts: &Facts<'_>, live: &[Live<'_>], now: Now) ->
     let evidence = |one: &Live<'_>| facts.heartbeats.evidence(shared, one.key, one.id, now);
     if let Some((instances, such_as)) = select(live, |one| evidence(one) == Evidence::Stalled) {
         return Err(Objection::HeartbeatsStalled { store, instances, such_as });
+    }
+    // With gossip, the gate `mirroring` has the members' own word, which is more recent.
+    let is_unmirrored = |one: &Live<'_>| !facts.uses_gossip() && shared.durable.record.is_unmirrored(one.id);
+    if let Some((instances, such_as)) = select(live, is_unmirrored) {
+        return Err(Objection::NotMirroring { store, instances, such_as });
     }
     if let Some((instances, such_as)) = summarize_names(facts.heartbeats.removed_in_secondary()) {
         return Err(Objection::RemovedInSecondary { store, instances, such_as });

@@ -301,6 +301,7 @@ impl Repair {
                     primary: shared.primary_name(),
                     deletes_until: self.deletes_until,
                     mirrors_since: self.mirrors_since,
+                    is_unmirrored: !shared.durable.mirror,
                 },
                 notes: Notes { stop: shared.durable.record.must_stop, ..notes },
                 ticks,

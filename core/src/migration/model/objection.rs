@@ -72,7 +72,7 @@ pub enum Objection {
     HeartbeatsAwaited { store: StoreName, instances: usize, such_as: String },
     /// Gate `heartbeats`: some instances recently wrote heartbeats only to the secondary store.
     ForeignHeartbeats { store: StoreName, instances: usize, such_as: String },
-    /// Gate `mirroring`: some live instances report that they do not write to the secondary store.
+    /// Gate `mirroring` or `heartbeats`: some live instances report that they do not write to the secondary store.
     NotMirroring { store: StoreName, instances: usize, such_as: String },
     /// Gate `mirroring`, unknown: some live instances cannot report whether they mirror.
     MirroringUnknown { instances: usize, such_as: String },

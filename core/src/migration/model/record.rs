@@ -59,6 +59,9 @@ pub(crate) struct Report {
     /// When the node last started or began to mirror, if it has only flipped since. Added in format 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) mirrors_since: Option<i64>,
+    /// Whether the node's mirror is off. Added in format 10.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unmirrored: bool,
 }
 
 impl Report {

@@ -42,6 +42,11 @@ impl RecordState {
         self.known.latest_primary() == Some(store) && self.known.all_read(store)
     }
 
+    /// Returns whether the node `id` has reported that its mirror is off.
+    pub(crate) fn is_unmirrored(&self, id: &str) -> bool {
+        self.known.nodes.get(id).is_some_and(|report| report.is_unmirrored)
+    }
+
     /// Returns whether the node `id` has a report in the record.
     pub(crate) fn has_report(&self, id: &str) -> bool {
         self.known.nodes.contains_key(id)

@@ -115,6 +115,32 @@ fn a_mirror_that_was_just_turned_off_needs_a_new_comparison() {
 }
 
 #[test]
+fn a_node_without_the_mirror_blocks_a_flip_between_two_servers_until_it_mirrors() {
+    let off = RuntimeMulti { primary: None, mirror_enabled: Some(false) };
+    for restarts in [false, true] {
+        let mut fleet = Fleet::ready_to_flip_to(StoreName::ETCD, 3);
+        fleet.nodes[2].file = off;
+        if restarts {
+            fleet.restart(2);
+        }
+        fleet.run(secs(2));
+        assert!(!fleet.nodes[2].core.view().mirror_enabled);
+
+        // A comparison may then find no difference, although the node's next write is not mirrored.
+        fleet.has_clients = false;
+        fleet.stores.sides[1] = fleet.stores[Side::A].clone();
+        fleet.order(StoreName::ETCD);
+        fleet.nodes[2].file = off;
+        fleet.run(secs(20));
+        assert_eq!(fleet.readers(Side::B), 0, "restarts: {restarts}");
+
+        fleet.order(StoreName::ETCD);
+        fleet.run(secs(90));
+        assert_eq!(fleet.readers(Side::B), 3, "restarts: {restarts}");
+    }
+}
+
+#[test]
 fn a_comparison_for_which_a_flip_waits_is_not_postponed() {
     let mut fleet = Fleet::ready_to_flip(20);
     fleet.restart(0);

@@ -59,6 +59,9 @@ pub(super) struct Fleet {
     pub(super) nodes: Vec<Node>,
     pub(super) stores: Stores,
     pub(super) old_store: OldStore,
+    /// Whether values are written.
+    pub(super) has_clients: bool,
+    new_store: StoreName,
     pub(super) now: Now,
     steps: usize,
     last_op: u64,
@@ -74,9 +77,10 @@ pub(super) const fn reading(primary: StoreName) -> RuntimeMulti {
 }
 
 impl Node {
-    fn start(number: usize, size: usize, file: RuntimeMulti, now: Now) -> Self {
+    fn start(number: usize, size: usize, new_store: StoreName, file: RuntimeMulti, now: Now) -> Self {
         let config = MultiConfig {
             own: name(number),
+            secondary: new_store,
             seed: number as u64,
             prefixes: vec!["data/".to_owned()],
             record_key: Some("record".into()),
@@ -86,7 +90,9 @@ impl Node {
             ..MultiConfig::default()
         };
         let mut core = MultiCore::new(config, now);
-        core.handle(now, Input::Members(mirroring_peers((0..size).map(name))));
+        if new_store == StoreName::MEMBERLIST {
+            core.handle(now, Input::Members(mirroring_peers((0..size).map(name))));
+        }
         core.handle(now, Input::RuntimeLoaded(file));
         Self { core, comparisons: 0, file, ops: BTreeMap::new(), requests: Vec::new() }
     }
@@ -119,12 +125,18 @@ impl Node {
 }
 
 impl Fleet {
-    /// Starts a fleet that mirrors, and runs it until every gate is open and no comparison is due.
+    /// Starts a fleet that mirrors to gossip, and runs it until every gate is open and no comparison is due.
     pub(super) fn ready_to_flip(size: usize) -> Self {
+        Self::ready_to_flip_to(StoreName::MEMBERLIST, size)
+    }
+
+    pub(super) fn ready_to_flip_to(new_store: StoreName, size: usize) -> Self {
         let now = Now::read();
-        let nodes = (0..size).map(|number| Node::start(number, size, reading(StoreName::CONSUL), now)).collect();
+        let start = |number| Node::start(number, size, new_store, reading(StoreName::CONSUL), now);
+        let nodes = (0..size).map(start).collect();
+        let stores = Stores::default();
         let mut fleet =
-            Self { nodes, stores: Stores::default(), old_store: OldStore::Works, now, steps: 0, last_op: 0 };
+            Self { nodes, stores, old_store: OldStore::Works, has_clients: true, new_store, now, steps: 0, last_op: 0 };
         fleet.run(secs(45));
         for node in &mut fleet.nodes {
             node.input(Input::ParityRequested { id: 0 }, fleet.now);
@@ -139,7 +151,7 @@ impl Fleet {
 
     /// Kills a node and starts it again, before the others miss it.
     pub(super) fn restart(&mut self, number: usize) {
-        self.nodes[number] = Node::start(number, self.nodes.len(), self.nodes[number].file, self.now);
+        self.nodes[number] = Node::start(number, self.nodes.len(), self.new_store, self.nodes[number].file, self.now);
     }
 
     /// Names a primary in every node's runtime file, and starts counting comparisons.
@@ -172,7 +184,7 @@ impl Fleet {
         if phase.is_multiple_of(15 * STEPS_PER_SECOND) || self.steps == 1 {
             self.write(number, RING.into(), heartbeat(number, now));
         }
-        if phase.is_multiple_of(4) {
+        if self.has_clients && phase.is_multiple_of(4) {
             let mut register = LwwRegister::default();
             register.set(now, self.last_op);
             self.write(number, format!("data/{}", (number + phase / 4) % KEYS).into(), Value::new(register));
