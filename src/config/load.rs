@@ -174,8 +174,14 @@ impl Loader {
             let text = text::decode(&bytes).unwrap_or_default();
             unused.retain(|name| !expand_env::refers_to(&text, name));
             let marked = self.expand.as_ref().and_then(|variables| variables.mark_empty(&text, erased::MARKER));
-            if let Some(table) = marked.and_then(|text| text::parse(&text, format, &mut Vec::new()).ok()) {
-                sources.protections.record_placeholders(&table);
+            let Some(marked) = marked.and_then(|text| text::parse(&text, format, &mut Vec::new()).ok()) else {
+                continue;
+            };
+            // Without quotes, an empty variable leaves no value, which would keep the earlier one.
+            for key in sources.protections.record_placeholders(&marked, &table) {
+                sources.add(Origin::File(path.clone()), |origin, mark| {
+                    ConfigLayer::from_text(key, "", origin, mark, custom)
+                })?;
             }
         }
         for Variable { name, key, value } in variables(&self.environment)? {

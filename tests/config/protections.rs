@@ -85,6 +85,17 @@ fn an_empty_variable_in_a_file_is_refused() {
     assert_eq!(errors(optional.expand_env_from([("KEY", "")])), []);
 }
 
+#[test]
+fn an_empty_variable_does_not_keep_the_secret_of_an_earlier_file() {
+    for value in ["${KEY}", "'${KEY}'"] {
+        let (directory, shared) = file(&format!("memberlist: {{ encryption_keys: ['{KEY}'] }}"));
+        let production = directory.path().join("production.yaml");
+        std::fs::write(&production, format!("memberlist:\n  encryption_keys: {value}\n")).unwrap();
+        let found = errors(shared.file(production).expand_env_from([("KEY", "")]));
+        assert_names(&found, "memberlist.encryption_keys", "variable KEY is empty");
+    }
+}
+
 #[tokio::test]
 async fn an_empty_variable_for_the_gossip_keys_stops_the_start_even_if_no_file_has_keys() {
     let (_dir, loader) = file("memberlist: { bind_addr: [127.0.0.1], bind_port: 0 }");

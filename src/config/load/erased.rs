@@ -48,14 +48,18 @@ impl Protections {
         }
     }
 
-    /// Records the keys of a file whose value is a [`MARKER`].
-    pub(super) fn record_placeholders(&mut self, marked: &TopLevel) {
+    /// Records the keys of a file whose value is a [`MARKER`]. Returns those that the `expanded` file leaves without a
+    /// value, although an earlier source has given one.
+    pub(super) fn record_placeholders(&mut self, marked: &TopLevel, expanded: &TopLevel) -> Vec<&'static str> {
+        let mut skipped = Vec::new();
         for key in keys() {
             let text = find(marked, key).and_then(first_text);
-            if let Some(variable) = text.and_then(|text| text.strip_prefix(MARKER)) {
-                self.placeholders.insert(key, variable.to_owned());
-            }
+            let Some(variable) = text.and_then(|text| text.strip_prefix(MARKER)) else { continue };
+            self.placeholders.insert(key, variable.to_owned());
+            let is_null = find(expanded, key).is_none_or(|value| matches!(value.kind, ValueKind::Nil));
+            skipped.extend((is_null && self.given.contains_key(key)).then_some(key));
         }
+        skipped
     }
 
     /// Returns a problem for each erased setting that the node would use.
