@@ -38,7 +38,11 @@ const CAS_BACKOFF: &str = "retries after a conflict use a built-in backoff";
 /// The `memberlist` block. Its flags start with `-memberlist.`.
 pub(in crate::config) const MEMBERLIST: &[DskitSetting] = &[
     row("node_name", "nodename", Key("memberlist.node_name")),
-    row("randomize_node_name", "randomize-node-name", Key("memberlist.randomize_node_name")),
+    row(
+        "randomize_node_name",
+        "randomize-node-name",
+        Nothing("lookups skip a crashed instance at once only if its member has the same name"),
+    ),
     row("stream_timeout", "stream-timeout", Key("memberlist.stream_timeout")),
     row("retransmit_factor", "retransmit-factor", Key("memberlist.retransmit_factor")),
     row("pull_push_interval", "pullpush-interval", Key("memberlist.pull_push_interval")),

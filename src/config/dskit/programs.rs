@@ -88,7 +88,6 @@ const FORGET: &str = "auto_forget_unhealthy_periods";
 pub(super) const ONE_TOKEN: (&str, &str) = (TOKENS, "1");
 const ONE_REPLICA: (&str, &str) = (REPLICAS, "1");
 const FAST_HEARTBEAT: (&str, &str) = ("heartbeat_period", "5s");
-const RANDOM_NAME: (&str, &str) = ("memberlist.randomize_node_name", "true");
 const LZW: (&str, &str) = ("memberlist.compression", "lzw");
 
 /// The components of Cortex and Mimir that send writes or queries to ingesters.

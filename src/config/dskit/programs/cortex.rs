@@ -1,8 +1,7 @@
 //! Cortex 1, which has its own copy of the ring and gossip code.
 
 use super::{
-    Dialect, Extra, FAST_HEARTBEAT, FORGET, INGESTER_CLIENTS, LZW, ONE_REPLICA, ONE_TOKEN, RANDOM_NAME, Ring, Settings,
-    TOKENS,
+    Dialect, Extra, FAST_HEARTBEAT, FORGET, INGESTER_CLIENTS, LZW, ONE_REPLICA, ONE_TOKEN, Ring, Settings, TOKENS,
 };
 use crate::config::dskit::mapping::Mapping::{Instead, Key, Nothing};
 use crate::config::dskit::mapping::row;
@@ -75,7 +74,7 @@ pub(in crate::config::dskit) const CORTEX: Dialect = Dialect {
     ],
     old_runtime_section: Some("limits"),
     store: "consul",
-    gossip: &[RANDOM_NAME, LZW, ("memberlist.stream_timeout", "10s")],
+    gossip: &[LZW, ("memberlist.stream_timeout", "10s")],
     extra: Extra {
         memberlist: &[
             row("tombstone_timeout", "tombstone-timeout", Instead("use memberlist.obsolete_entries_timeout")),

@@ -1,8 +1,8 @@
 //! Grafana Loki 2.4 and later.
 
 use super::{
-    Dialect, FAST_HEARTBEAT, FORGET, GOSSIP_INTERFACES, LZW, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, RANDOM_NAME, REPLICAS,
-    Ring, Settings, TOKENS,
+    Dialect, FAST_HEARTBEAT, FORGET, GOSSIP_INTERFACES, LZW, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, REPLICAS, Ring,
+    Settings, TOKENS,
 };
 use crate::config::dskit::rings::RingKind;
 
@@ -127,7 +127,7 @@ pub(super) const LOKI: Dialect = Dialect {
     ],
     old_runtime_section: Some("limits_config"),
     store: "consul",
-    gossip: &[RANDOM_NAME, LZW],
+    gossip: &[LZW],
     extra: NO_EXTRA,
     default_target: |_| "all",
     derive,

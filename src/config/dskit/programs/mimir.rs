@@ -1,8 +1,6 @@
 //! Grafana Mimir 2 and 3.
 
-use super::{
-    Dialect, FORGET, INGESTER_CLIENTS, LZW, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, RANDOM_NAME, Ring, Settings, TOKENS,
-};
+use super::{Dialect, FORGET, INGESTER_CLIENTS, LZW, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, Ring, Settings, TOKENS};
 
 pub(super) const MIMIR: Dialect = Dialect {
     name: "mimir",
@@ -105,7 +103,7 @@ pub(super) const MIMIR: Dialect = Dialect {
     ],
     old_runtime_section: None,
     store: "memberlist",
-    gossip: &[RANDOM_NAME, LZW],
+    gossip: &[LZW],
     extra: NO_EXTRA,
     default_target: |_| "all",
     derive: |_| Vec::new(),

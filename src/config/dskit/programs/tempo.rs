@@ -1,7 +1,7 @@
 //! Grafana Tempo. Version 2 has ingesters and compactors, which version 3 replaces with live stores and workers.
 //! From 2.9 on, live stores can also run beside the ingesters, or instead of them.
 
-use super::{Dialect, FAST_HEARTBEAT, FORGET, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, RANDOM_NAME, Ring, Settings, TOKENS};
+use super::{Dialect, FAST_HEARTBEAT, FORGET, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, Ring, Settings, TOKENS};
 use crate::config::dskit::values::integer;
 
 pub(super) const TEMPO: Dialect = Dialect {
@@ -70,7 +70,6 @@ pub(super) const TEMPO: Dialect = Dialect {
     old_runtime_section: None,
     store: "memberlist",
     gossip: &[
-        RANDOM_NAME,
         ("memberlist.retransmit_factor", "2"),
         ("memberlist.gossip_interval", "1s"),
         ("memberlist.gossip_nodes", "2"),
