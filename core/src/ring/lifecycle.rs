@@ -30,11 +30,12 @@ pub use auto_forget::evidence::GossipView;
 pub use auto_forget::{Deferral, DeferredRemovals, Forget};
 pub use config::LifecycleConfig;
 pub use edit::{Action, Edit, Findings, Foreign, Outcome, SurrenderedTokens};
+pub use token_conflicts::Heartbeats;
 
 use self::auto_forget::evidence::Evidence;
 use self::duplicate_id::DuplicateIdDetector;
 use self::repair::RepairSchedule;
-use self::token_conflicts::{ConflictTracker, MissingTokens};
+use self::token_conflicts::{ConflictTracker, Holders, MissingTokens};
 use super::desc::{Desc, Instance, InstanceState};
 use super::name::{NAME_FEATURE, NameGuard};
 use crate::backoff::Backoff;
@@ -170,6 +171,7 @@ pub struct LifecycleDurable {
     own: Instance,
     /// The tokens last emitted in [`Output::SaveTokens`], or read from the file.
     saved: Arc<[u32]>,
+    holders: Option<Holders>,
     next_id: u64,
     /// A wall-clock time that never goes back.
     clock: Now,
@@ -255,6 +257,11 @@ impl Lifecycle {
             phase: Phase::Registering,
             saved: own.tokens.clone(),
             own,
+            // Without heartbeats, there is none to wait for.
+            holders: config
+                .heartbeat_period
+                .is_zero()
+                .then(|| Holders { heartbeats: Heartbeats::new(), until: now.mono }),
             next_id: 1,
             clock: now,
             confirmed: None,

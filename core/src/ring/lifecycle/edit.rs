@@ -13,7 +13,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
 use super::auto_forget::{DeferredRemovals, Forget};
-use super::token_conflicts::{Claims, Yield};
+use super::token_conflicts::{Claims, Heartbeats, Liveness, Yield};
 use crate::clock::Now;
 use crate::ring::desc::{Desc, Instance, InstanceState};
 use crate::ring::merge::future_timestamps::{Horizon, MAX_CLOCK_SKEW};
@@ -43,6 +43,8 @@ pub struct Edit {
     pub passed: i64,
     /// Instances with a heartbeat younger than this are alive.
     pub heartbeat_timeout: Duration,
+    /// The heartbeats that an earlier registration has reported in [`Findings::holders`].
+    pub holders: Option<Heartbeats>,
     /// The seed for generating tokens.
     pub seed: u64,
 }
@@ -63,6 +65,8 @@ pub struct Findings {
     pub foreign: Option<Foreign>,
     /// Tokens that were given up because other instances claim them.
     pub given_up: Option<SurrenderedTokens>,
+    /// The heartbeats of the instances that hold the saved tokens, if a registration must wait for their next ones.
+    pub holders: Option<Heartbeats>,
     /// Dead instances that were removed.
     pub forgotten: Vec<Arc<str>>,
     /// Dead instances that were not removed, and the reason.
@@ -171,6 +175,11 @@ impl Edit {
                 if has_other_name && self.name.is_some_and(|name| !name.is_shared) {
                     return Outcome { desc: None, findings };
                 }
+                findings.holders =
+                    current.filter(|_| live.is_none()).and_then(|desc| self.unchecked_holders(desc, now));
+                if findings.holders.is_some() {
+                    return Outcome { desc: None, findings };
+                }
                 let mut entry = self.registered(current, live, now, &mut findings);
                 if has_other_name {
                     entry.versions.remove(&NAME_FEATURE);
@@ -242,10 +251,27 @@ impl Edit {
         }
     }
 
+    /// Returns the heartbeats of the seemingly live instances that hold the saved tokens, unless they were awaited.
+    fn unchecked_holders(&self, current: &Desc, now: Now) -> Option<Heartbeats> {
+        if self.holders.is_some() {
+            return None;
+        }
+        let entry = Instance { registered_timestamp: now.unix_secs(), ..self.entry.clone() };
+        let claims = self.claims(current, &entry, now);
+        let heartbeat = |id: &Arc<str>| Some((id.clone(), current.instances.get(id)?.timestamp));
+        let holders: Heartbeats = claims.to_living(Yield::ToAll).by.iter().filter_map(heartbeat).collect();
+        (!holders.is_empty()).then_some(holders)
+    }
+
+    fn claims(&self, current: &Desc, entry: &Instance, now: Now) -> Claims {
+        let liveness = Liveness { heartbeat_timeout: self.heartbeat_timeout, holders: self.holders.as_ref(), now };
+        Claims::of(current, &self.id, entry, liveness)
+    }
+
     /// Gives up the tokens that other live instances claim.
     fn give_up(&self, entry: &mut Instance, current: Option<&Desc>, now: Now, to: Yield, findings: &mut Findings) {
         let Some(current) = current else { return };
-        let claims = Claims::of(current, &self.id, entry, self.heartbeat_timeout, now);
+        let claims = self.claims(current, entry, now);
         let lost = claims.to_living(to);
         if lost.tokens.is_empty() {
             return;
@@ -304,7 +330,7 @@ impl Edit {
     /// Replaces the tokens that this instance has lost, or makes it ACTIVE.
     fn verified(&self, current: Option<&Desc>, live: Option<&Instance>, now: Now) -> Instance {
         let mut entry = self.entry.clone();
-        let claims = current.map(|desc| Claims::of(desc, &self.id, &entry, self.heartbeat_timeout, now));
+        let claims = current.map(|desc| self.claims(desc, &entry, now));
         let claims = claims.unwrap_or_default();
         // If the ring does not have these tokens yet, stay JOINING so that conflicts have time to appear.
         let others_saw = live.is_some_and(|stored| stored.tokens == entry.tokens);

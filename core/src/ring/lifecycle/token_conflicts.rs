@@ -4,10 +4,13 @@
 //! instance yields to any live one. Between two serving instances, the one that loses the token
 //! ([`super::super::tokens`]) generates a replacement, so they cannot both keep regenerating. An instance does not
 //! yield to dead ones or to its predecessor at the same address, so that a restart under a new name keeps its tokens.
+//!
+//! A recent heartbeat may be the last one of a crashed predecessor at another address. Before it gives up saved tokens,
+//! an instance therefore waits for their holder's next heartbeat.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::LifecycleConfig;
 use crate::clock::Now;
@@ -18,6 +21,47 @@ use crate::shared_map::Change;
 
 /// Maximum number of claimant ids recorded.
 const MAX_LISTED_IDS: usize = 8;
+
+/// The timestamps of some instances' heartbeats, by id.
+pub type Heartbeats = BTreeMap<Arc<str>, i64>;
+
+/// The other instances that held the saved tokens when this one first tried to register.
+#[derive(Clone, Debug)]
+pub(super) struct Holders {
+    /// Their heartbeats at that time. An instance that has written none since counts as dead.
+    pub(super) heartbeats: Heartbeats,
+    /// The end of the wait for their next ones.
+    pub(super) until: Instant,
+}
+
+impl Holders {
+    /// Ends the wait if all of them have written again.
+    pub(super) fn observed(&mut self, desc: &Desc, now: Instant) {
+        let has_written =
+            |(id, last): (&Arc<str>, &i64)| desc.instances.get(id).is_some_and(|one| one.timestamp > *last);
+        if self.heartbeats.iter().all(has_written) {
+            self.until = self.until.min(now);
+        }
+    }
+}
+
+/// Decides which other instances are running.
+#[derive(Clone, Copy)]
+pub(super) struct Liveness<'a> {
+    pub(super) heartbeat_timeout: Duration,
+    /// See [`Holders::heartbeats`].
+    pub(super) holders: Option<&'a Heartbeats>,
+    pub(super) now: Now,
+}
+
+impl Liveness<'_> {
+    fn is_running(self, id: &str, entry: &Instance, own: &Instance) -> bool {
+        let is_silent = self.holders.is_some_and(|holders| holders.get(id) == Some(&entry.timestamp));
+        Claims::alive(entry, self.heartbeat_timeout, self.now)
+            && !is_silent
+            && !precedes(entry, own, self.heartbeat_timeout)
+    }
+}
 
 /// The instances to yield contested tokens to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,8 +101,8 @@ pub(super) struct Claims {
 
 impl Claims {
     /// Computes the claims of all other instances in the ring. `own` is the local entry.
-    pub(super) fn of(desc: &Desc, id: &str, own: &Instance, heartbeat_timeout: Duration, now: Now) -> Self {
-        Self::among(desc.live(), id, own, heartbeat_timeout, now)
+    pub(super) fn of(desc: &Desc, id: &str, own: &Instance, liveness: Liveness<'_>) -> Self {
+        Self::among(desc.live(), id, own, liveness)
     }
 
     /// Computes the claims of `entries`, which must include every instance that shares a token with `own`.
@@ -66,8 +110,7 @@ impl Claims {
         entries: impl Iterator<Item = (&'a Arc<str>, &'a Instance)>,
         id: &str,
         own: &Instance,
-        heartbeat_timeout: Duration,
-        now: Now,
+        liveness: Liveness<'_>,
     ) -> Self {
         let mut claims = Self::default();
         let leaving = own.state == InstanceState::Leaving;
@@ -78,8 +121,7 @@ impl Claims {
             }
             let stays = entry.state != InstanceState::Leaving;
             let by_owners = (!stays, &**other) < (leaving, id);
-            let is_running = Self::alive(entry, heartbeat_timeout, now) && !precedes(entry, own, heartbeat_timeout);
-            let living = stays && is_running;
+            let living = stays && liveness.is_running(other, entry, own);
             claims.all.add(other, &shared);
             if by_owners {
                 claims.by_owners.add(other, &shared);
@@ -121,7 +163,7 @@ pub(super) struct ConflictTracker {
 
 impl ConflictTracker {
     /// Returns other instances' claims on the local tokens in this ring.
-    pub(super) fn claims(&mut self, desc: &Desc, id: &str, own: &Instance, timeout: Duration, now: Now) -> Claims {
+    pub(super) fn claims(&mut self, desc: &Desc, id: &str, own: &Instance, liveness: Liveness<'_>) -> Claims {
         if *self.tokens != *own.tokens {
             *self = Self { tokens: own.tokens.clone(), ..Self::default() };
         }
@@ -135,7 +177,7 @@ impl ConflictTracker {
             }
         }
         let entries = self.ids.iter().filter_map(|other| Some((other, desc.instances.get(&**other)?)));
-        Claims::among(entries.filter(|(_, entry)| !entry.state.is_left()), id, own, timeout, now)
+        Claims::among(entries.filter(|(_, entry)| !entry.state.is_left()), id, own, liveness)
     }
 }
 
@@ -164,7 +206,8 @@ impl MissingTokens {
         let complete = self
             .complete
             .get_or_insert_with(|| Instance { tokens: spread_tokens(instance, zone).into(), ..Instance::default() });
-        let held = self.holders.claims(desc, &config.id, complete, config.heartbeat_timeout, now).all;
+        let liveness = Liveness { heartbeat_timeout: config.heartbeat_timeout, holders: None, now };
+        let held = self.holders.claims(desc, &config.id, complete, liveness).all;
         let is_free = |token: &u32| !held.tokens.contains(token) && own.tokens.binary_search(token).is_err();
         (complete.tokens.iter().any(is_free), held.by)
     }
@@ -225,7 +268,8 @@ mod tests {
             ..Desc::default()
         };
         let own = entry(Active, 10_000, &[1, 2, 3, 4, 5, 7]);
-        let claims = Claims::of(&desc, "me", &own, Duration::from_secs(60), now);
+        let liveness = Liveness { heartbeat_timeout: Duration::from_secs(60), holders: None, now };
+        let claims = Claims::of(&desc, "me", &own, liveness);
         let all = claims.to_living(Yield::ToAll);
         assert_eq!((all.tokens.iter().copied().collect::<Vec<_>>(), all.by.len()), (vec![1, 5], 2));
         let by_owners = claims.to_living(Yield::ToOwners);

@@ -6,7 +6,7 @@ use rand::RngExt;
 
 use super::duplicate_id::DuplicateVerdict;
 use super::edit::horizon;
-use super::token_conflicts::Yield;
+use super::token_conflicts::{Holders, Liveness, Yield};
 use super::{Action, Edit, Findings, Foreign, Lifecycle, MAX_JOIN_BEHIND_WAIT, Output, PendingHandOver, Phase};
 use crate::clock::Now;
 use crate::ring::desc::{Desc, Instance, InstanceState};
@@ -27,7 +27,8 @@ impl Lifecycle {
         // Writes wait for the running operation and for any backoff.
         let write = match self.life.phase {
             Phase::Finished => return None,
-            Phase::Registering | Phase::Leaving { .. } | Phase::Unregistering { .. } => Some(self.last),
+            Phase::Registering => Some(self.holders_awaited_until(self.last).unwrap_or(self.last)),
+            Phase::Leaving { .. } | Phase::Unregistering { .. } => Some(self.last),
             Phase::Displaced { until, .. } => Some(until),
             Phase::Refused { is_withdrawn } => (!is_withdrawn).then_some(self.last),
             _ if self.dirty => Some(self.last),
@@ -47,6 +48,11 @@ impl Lifecycle {
             _ => None,
         };
         [write, end, self.ready_deadline()].into_iter().flatten().min()
+    }
+
+    /// Returns the end of the wait for the other holders of the saved tokens, while it lasts.
+    fn holders_awaited_until(&self, now: Instant) -> Option<Instant> {
+        self.life.holders.as_ref().map(|holders| holders.until).filter(|until| now < *until)
     }
 
     /// Returns when a phase ends: at `until`, or later while waiting for a hand-over or for `join_behind`.
@@ -138,6 +144,7 @@ impl Lifecycle {
             hands_over: self.config.hand_over.is_some(),
             passed: self.life.clock.unix_secs(),
             heartbeat_timeout: self.config.heartbeat_timeout,
+            holders: self.life.holders.as_ref().map(|holders| holders.heartbeats.clone()),
             seed: self.rng.random(),
         };
         let id = self.life.next_id;
@@ -154,7 +161,7 @@ impl Lifecycle {
         };
         let observes = !self.config.observe_period.is_zero() || self.config.hand_over.is_some();
         match self.life.phase {
-            Phase::Registering => Some(Action::Register),
+            Phase::Registering => self.holders_awaited_until(now.mono).is_none().then_some(Action::Register),
             Phase::Waiting { until } if now.mono >= self.phase_end(until) => {
                 let to = if observes { InstanceState::Joining } else { InstanceState::Active };
                 Some(Action::Join { to })
@@ -198,6 +205,10 @@ impl Lifecycle {
             if is_refused {
                 return;
             }
+        }
+        if let Some(heartbeats) = findings.holders {
+            self.life.holders = Some(Holders { heartbeats, until: now.mono + self.config.rival_silence() });
+            return;
         }
         // Every action except removal leaves an entry in the ring. If there is none, it was removed concurrently.
         let Some(stored) = stored.filter(|stored| !stored.state.is_left()) else {
@@ -301,6 +312,9 @@ impl Lifecycle {
             name.observe(&desc, self.config.heartbeat_timeout, now);
             self.follow_name();
         }
+        if let Some(holders) = &mut self.life.holders {
+            holders.observed(&desc, now.mono);
+        }
         self.watch_rival(now, &desc);
         self.check_own_entry(now, &desc);
         self.life.seen = Some(desc);
@@ -312,7 +326,9 @@ impl Lifecycle {
     /// become free.
     fn check_token_conflicts(&mut self, now: Now) {
         let (own, Some(desc)) = (&self.life.own, &self.life.seen) else { return };
-        let claims = self.conflicts.claims(desc, &self.id, own, self.config.heartbeat_timeout, now);
+        let holders = self.life.holders.as_ref().map(|holders| &holders.heartbeats);
+        let liveness = Liveness { heartbeat_timeout: self.config.heartbeat_timeout, holders, now };
+        let claims = self.conflicts.claims(desc, &self.id, own, liveness);
         let robbed = !own.tokens.is_empty() && claims.by_owners.tokens.len() == own.tokens.len();
         let contested = !claims.to_living(Yield::ToOwners).tokens.is_empty();
         let serves = self.life.phase == Phase::Active;

@@ -34,6 +34,10 @@ fn saved_tokens_held_by_live_instances_are_regenerated_before_use() {
     for other in ["a", "z"] {
         let mut world = World::new(config.clone(), ring([(other, entry(Active, 990, &[1, 2, 3]))]));
         world.pass(SECOND);
+        assert!(!world.store.instances.contains_key("me"), "the holder may have crashed");
+        world.beat(other, &[1, 2, 3]);
+        world.observe();
+        world.pass(SECOND);
         assert_eq!((world.own().state, world.own().tokens.len()), (Active, 4));
         assert!(world.own().tokens.contains(&4) && !world.own().tokens.iter().any(|token| *token < 4));
         assert_eq!(redrawn(&world), [SurrenderedTokens { tokens: 3, to: vec![other.into()] }]);
@@ -51,9 +55,9 @@ fn saved_tokens_held_by_live_instances_are_regenerated_before_use() {
 #[test]
 fn a_restart_under_a_new_id_keeps_the_tokens_of_a_predecessor_with_a_recent_heartbeat() {
     for predecessor in ["a", "z"] {
-        for hand_over in [None, Some(SECOND)] {
+        for (hand_over, addr) in [(None, "me:1"), (Some(SECOND), "me:1"), (None, "old:1"), (Some(SECOND), "old:1")] {
             let config = LifecycleConfig { tokens: tokens(1, 4), hand_over, joins_without_hand_over: true, ..config() };
-            let old = Instance { addr: config.addr.as_str().into(), ..entry(Active, 1001, &tokens(1, 4)) };
+            let old = Instance { addr: addr.into(), ..entry(Active, 1001, &tokens(1, 4)) };
             let mut world = World::new(config, ring([(predecessor, old)]));
             for _ in 0..90 {
                 world.pass(SECOND);
