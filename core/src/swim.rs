@@ -358,6 +358,12 @@ impl Swim {
         self.rules.claims().replaced(&self.shared.members)
     }
 
+    /// Returns the dead members whose kernel has shown that their process has ended.
+    #[must_use]
+    pub fn crashed(&self) -> BTreeSet<NodeName> {
+        self.crashes.names(&self.shared)
+    }
+
     /// Returns the number of alive members, including this node and excluding suspects.
     #[must_use]
     pub fn alive_count(&self) -> usize {

@@ -28,6 +28,7 @@ use annulus_core::wire::compact::is_watch;
 use annulus_core::wire::grafana::Connection;
 use annulus_core::wire::stream::MAX_STREAM;
 use annulus_core::wire::{ProcessTag, StreamMessage, StreamSide, WireError, encode_reply};
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
@@ -39,6 +40,7 @@ use self::watches::AcceptedWatches;
 use super::membership::keys::WireOptions;
 use super::membership::rejected_peers::RejectedPeers;
 use super::protocol::{OpenStream, StreamRequest, TransferRequest, drillable};
+use crate::actors::membership::members::Members;
 use crate::config::TransportKind;
 use crate::env::Env;
 use crate::task;
@@ -58,6 +60,9 @@ const BUSY_ACCEPT_DELAY: Duration = Duration::from_millis(1);
 pub(crate) struct TransportShared {
     pub(crate) env: Env,
     pub(crate) transport: Arc<dyn Transport>,
+    /// The address at which the members reach this node.
+    pub(crate) advertised: SocketAddr,
+    pub(crate) members: Arc<ArcSwap<Members>>,
     /// The configured transport, used to detect peers with the other transport. `None` with TLS, because the handshake
     /// fails before such a mismatch can be detected.
     pub(crate) plaintext: Option<TransportKind>,
@@ -278,7 +283,10 @@ async fn serve(
     }
     let is_user_message = matches!(message, StreamMessage::User(_));
     let answer = match message {
-        StreamMessage::User(request) if is_watch(&request) => return watches.hold(stream),
+        StreamMessage::User(request) if is_watch(&request) => match shared.is_direct(from) {
+            true => return watches.hold(stream),
+            false => Some(watches::STILL_RUNNING.clone()),
+        },
         StreamMessage::User(request) if is_transfer(&request) => transfer::respond(shared, &label, request).await,
         message => {
             let request = StreamRequest { from, label, message, is_for_another };

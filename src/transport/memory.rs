@@ -183,6 +183,7 @@ impl MemoryNetwork {
 
     /// Puts a proxy in front of an address, or removes it. The proxy closes each new stream once that has been idle for
     /// `idle_timeout`. If no endpoint has the address, the proxy accepts a connection and then closes it.
+    /// Like a sidecar, it connects from the IP address behind it.
     pub fn set_proxy(&self, addr: SocketAddr, idle_timeout: Option<Duration>) {
         let mut hub = self.hub.lock();
         match idle_timeout {
@@ -371,6 +372,7 @@ impl MemoryTransport {
         if hub.rejects(self.endpoint.addr, to) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
+        let source = if hub.proxies.contains_key(&to) { SocketAddr::new(to.ip(), source.port()) } else { source };
         let listener = hub.endpoints.get(&to);
         let is_accepted = listener.is_some_and(|listener| listener.backlog.try_send((remote, source)).is_ok());
         match hub.proxies.get(&to) {

@@ -48,9 +48,7 @@ pub struct ExchangeId(pub u64);
 pub enum WatchEnd {
     /// The peer closed the stream in order, and had sent nothing on it.
     Closed,
-    /// The peer's port refused the connection.
-    Refused,
-    /// Any other end, such as a reset, a timeout or a response.
+    /// Any other end, such as a refusal, a reset, a timeout or a response.
     Other,
 }
 

@@ -1,18 +1,16 @@
 //! Declares a member dead without a suspicion if its kernel shows that the process has ended.
 //!
-//! When a process ends and its host stays up, the kernel closes the process's connections and refuses new ones. A check
-//! for that starts when a member closes the idle stream of a [watch](watches), or when a member that accepts no watch
-//! misses a probe. The verdict needs all of this evidence:
+//! When a process ends and its host stays up, the kernel closes the process's connections and refuses new ones. The
+//! verdict needs all of this evidence:
 //!
-//! 1. The member's port refuses a connection. A dying process closes its streams before its listener, so the dial is
-//!    repeated after a close.
-//! 2. Another member [confirms](confirmations) the refusal, and none of those asked objects.
-//! 3. Pings get no ack, neither directly nor through those members.
-//! 4. The member has closed the watch itself, or else the rest of the fleet responds to pings. Two groups behind a
-//!    rejecting firewall would otherwise confirm each other's deaths.
+//! 1. The member has closed the idle stream of a [watch](watches). A firewall refuses connections too, but closes none.
+//! 2. The member's port refuses a connection. A dying process closes its streams before its listener, so the dial is
+//!    repeated.
+//! 3. Another member [confirms](confirmations) the refusal, and none of those asked objects.
+//! 4. Pings get no ack, neither directly nor through those members.
 //!
-//! Silence is never evidence. A paused process, a dead host, a partition, a member behind a proxy and a fleet of two
-//! are all left to the [suspicions](super::rules::suspicions).
+//! Silence is never evidence. A paused process, a dead host, a partition, a fleet of two and a member that holds no
+//! watch, such as one behind a proxy, are all left to the [suspicions](super::rules::suspicions).
 //!
 //! The verdict goes straight to every member, and names the process so that it cannot hit a successor. Each member then
 //! gossips an ordinary dead message, which a running process can refute.
@@ -20,7 +18,7 @@
 pub(super) mod confirmations;
 pub(super) mod watches;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -53,20 +51,8 @@ const MAX_ROUNDS: u32 = 5;
 /// The number of members that each round asks for a confirmation.
 const HELPERS: usize = 3;
 
-/// Maximum number of members that must respond if the member has closed no watch.
-const FLEET_SAMPLE: usize = 32;
-
 /// The number of probe intervals for which a crashed member is still pinged. A successor without seeds depends on that.
 const PINGS_AFTER_VERDICT: u32 = 10;
-
-/// The reason for a check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cause {
-    /// The member has closed a watch.
-    Closed,
-    /// The member does not respond, and had no watch that could close.
-    Unwatched,
-}
 
 /// The checks in progress, and their verdicts.
 #[derive(Debug, Default)]
@@ -80,7 +66,6 @@ pub(super) struct Crashes {
 #[derive(Debug)]
 struct Check {
     process: Process,
-    cause: Cause,
     stage: Stage,
     /// The dials, rounds or pings of the current stage so far.
     attempts: u32,
@@ -91,32 +76,19 @@ enum Stage {
     /// Waiting for the result of a dial, or without one for the next dial.
     Dialing(Option<ExchangeId>),
     /// The port has refused a connection.
-    Confirming {
-        is_confirmed: bool,
-        /// The sampled members that have not responded yet, by the sequence number of their pings.
-        silent: BTreeMap<u32, NodeName>,
-    },
+    Confirming { is_confirmed: bool },
     /// The member has been declared dead.
     Declared,
 }
 
 impl Crashes {
-    /// Starts a check of a member, in place of any earlier one.
-    pub(super) fn begin(&mut self, process: Process, cause: Cause, shared: &mut Shared) {
+    /// Starts a check of a member that has closed a watch, in place of any earlier one.
+    pub(super) fn begin(&mut self, process: Process, shared: &mut Shared) {
         let Some(member) = find(&process, shared).filter(|member| member.is_live()) else { return };
         self.checks.retain(|_, check| check.process.name != process.name);
         let seq_no = shared.effects.next_seq_no();
         if let Some(exchange) = shared.stream_ping(&member, seq_no, DIAL_TIMEOUT) {
-            self.checks.insert(seq_no, Check { process, cause, stage: Stage::Dialing(Some(exchange)), attempts: 1 });
-        }
-    }
-
-    /// Starts a check of a member that has missed a probe's direct ping, if that member accepts no watch.
-    pub(super) fn ping_missed(&mut self, name: &NodeName, shared: &mut Shared) {
-        let may_dial = !shared.config.disable_tcp_pings || shared.packets_use_connections;
-        let Some(process) = shared.members.get(name).map(|member| member.process()) else { return };
-        if may_dial && process.tag.is_none() && shared.own_tag().is_some() {
-            self.begin(process, Cause::Unwatched, shared);
+            self.checks.insert(seq_no, Check { process, stage: Stage::Dialing(Some(exchange)), attempts: 1 });
         }
     }
 
@@ -132,11 +104,10 @@ impl Crashes {
         let Some(member) = find(&check.process, shared).filter(|member| member.is_live()) else { return };
         let has_responded = matches!(result, Ok(Some(_)));
         if is_refusal(result) {
-            let silent = if check.cause == Cause::Closed { BTreeMap::new() } else { sample_fleet(&member, shared) };
-            check.stage = Stage::Confirming { is_confirmed: false, silent };
+            check.stage = Stage::Confirming { is_confirmed: false };
             check.attempts = 0;
             self.continue_check(now, seq_no, check, &member, shared);
-        } else if !has_responded && check.cause == Cause::Closed && check.attempts < MAX_DIALS {
+        } else if !has_responded && check.attempts < MAX_DIALS {
             check.stage = Stage::Dialing(None);
             shared.effects.timers.schedule(now + REDIAL.delay_after(check.attempts), Timer::CrashCheck(seq_no));
             self.checks.insert(seq_no, check);
@@ -145,7 +116,7 @@ impl Crashes {
 
     /// Handles a helper's response.
     pub(super) fn port_checked(&mut self, seq_no: u32, is_refused: bool) {
-        let Some(Check { stage: Stage::Confirming { is_confirmed, .. }, .. }) = self.checks.get_mut(&seq_no) else {
+        let Some(Check { stage: Stage::Confirming { is_confirmed }, .. }) = self.checks.get_mut(&seq_no) else {
             return;
         };
         *is_confirmed = is_refused;
@@ -156,11 +127,6 @@ impl Crashes {
 
     /// Handles an ack. One from the checked member ends the check. Returns that member if it is listed as dead.
     pub(super) fn ack(&mut self, seq_no: u32, shared: &Shared) -> Option<Destination> {
-        for check in self.checks.values_mut() {
-            if let Stage::Confirming { silent, .. } = &mut check.stage {
-                silent.remove(&seq_no);
-            }
-        }
         let check = self.checks.remove(&seq_no)?;
         find(&check.process, shared).filter(|member| member.state == MemberState::Dead)?.destination()
     }
@@ -176,7 +142,7 @@ impl Crashes {
         if !is_current || shared.is_leaving {
             return None;
         }
-        if is_late || !self.is_proven(now, &check, shared) {
+        if is_late || !matches!(check.stage, Stage::Confirming { is_confirmed: true }) {
             self.continue_check(now, seq_no, check, &member, shared);
             return None;
         }
@@ -198,17 +164,10 @@ impl Crashes {
         Some(Dead { incarnation, node: member.name.clone(), from: shared.local.name.clone() })
     }
 
-    fn is_proven(&self, now: Instant, check: &Check, shared: &Shared) -> bool {
-        let Stage::Confirming { is_confirmed: true, silent } = &check.stage else { return false };
-        let may_be_cut_off = |member: &Arc<Member>| match member.state {
-            MemberState::Alive | MemberState::Suspect => silent.values().any(|name| *name == member.name),
-            MemberState::Dead => {
-                let is_recent = now.saturating_duration_since(member.since) <= shared.config.gossip_to_dead_time;
-                is_recent && !self.crashed.get(&member.name).is_some_and(|crashed| member.is_process(crashed))
-            }
-            MemberState::Left => false,
-        };
-        check.cause == Cause::Closed || !shared.members.iter().any(may_be_cut_off)
+    /// Returns the members that are dead because their process has crashed.
+    pub(super) fn names(&self, shared: &Shared) -> BTreeSet<NodeName> {
+        let crashed = self.crashed.values().filter_map(|process| find(process, shared));
+        crashed.filter(|member| !member.is_live()).map(|member| member.name.clone()).collect()
     }
 
     /// Makes the next attempt of the check's stage, or ends the check if the stage has none left.
@@ -216,12 +175,11 @@ impl Crashes {
         check.attempts += 1;
         match &mut check.stage {
             Stage::Dialing(dial) => *dial = shared.stream_ping(member, seq_no, DIAL_TIMEOUT),
-            Stage::Confirming { silent, .. } if check.attempts <= MAX_ROUNDS => {
+            Stage::Confirming { .. } if check.attempts <= MAX_ROUNDS => {
                 if !ask_helpers(member, seq_no, shared) {
                     return;
                 }
                 ping(&member.name, seq_no, shared);
-                silent.iter().for_each(|(seq_no, name)| ping(name, *seq_no, shared));
                 let round = MIN_ROUND.max(shared.round_trip.saturating_mul(3));
                 shared.effects.timers.schedule(now + round, Timer::CrashCheck(seq_no));
             }
@@ -256,14 +214,6 @@ fn ping(name: &NodeName, seq_no: u32, shared: &mut Shared) {
         let ping = Ping { seq_no, node: name.clone(), source: shared.source() };
         shared.send(to, &Message::Ping(ping));
     }
-}
-
-/// Picks live members other than `target`, each with a sequence number for its pings.
-fn sample_fleet(target: &Member, shared: &mut Shared) -> BTreeMap<u32, NodeName> {
-    let Shared { members, local, effects, .. } = shared;
-    let is_other = |member: &Member| member.is_live() && member.name != local.name && member.name != target.name;
-    let sample = members.random(FLEET_SAMPLE, &mut effects.rng, is_other);
-    sample.iter().map(|member| (effects.next_seq_no(), member.name.clone())).collect()
 }
 
 /// Asks random members to dial and to ping `target`. Returns `false` if no member can do that.

@@ -85,8 +85,8 @@ impl Swim {
             }
             Input::StreamReply { exchange, result } => self.on_stream_reply(now, exchange, result),
             Input::WatchEnded { exchange, end } => {
-                if let Some((process, cause)) = self.watches.ended(now, exchange, end, shared) {
-                    self.crashes.begin(process, cause, shared);
+                if let Some(process) = self.watches.ended(now, exchange, end, shared) {
+                    self.crashes.begin(process, shared);
                 }
             }
             Input::UserState { exchange, bytes } => self.on_user_state(now, exchange, bytes),
@@ -137,12 +137,7 @@ impl Swim {
             Timer::ProbeTimeout(seq_no) | Timer::ProbeEnd(seq_no) if is_late => {
                 self.probing.abandon(now, seq_no, shared);
             }
-            Timer::ProbeTimeout(seq_no) => {
-                self.probing.timeout_due(now, seq_no, shared);
-                if let Some(target) = self.probing.target_of(seq_no) {
-                    self.crashes.ping_missed(target, shared);
-                }
-            }
+            Timer::ProbeTimeout(seq_no) => self.probing.timeout_due(now, seq_no, shared),
             Timer::ProbeEnd(seq_no) => self.on_probe_end(now, seq_no),
             Timer::RelayNack(seq_no) => self.responder.nack_due(seq_no, shared),
             Timer::RelayEnd(seq_no) => self.responder.end_due(seq_no),
@@ -392,7 +387,6 @@ impl Swim {
     fn on_crash(&mut self, now: Instant, process: Process) {
         if let Some(dead) = self.crashes.record(process, &self.shared) {
             self.apply(now, MemberMessage::Dead(dead));
-            self.watches.inherit(now, &mut self.shared);
         }
     }
 

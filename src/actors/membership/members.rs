@@ -30,6 +30,8 @@ pub struct Members {
     pub list: Arc<[Arc<Member>]>,
     /// The members that are dead or have left, but whose name another process has announced from a new address.
     pub(crate) replaced: BTreeSet<NodeName>,
+    /// The dead members whose kernel has shown that their process has ended.
+    pub(crate) crashed: BTreeSet<NodeName>,
     /// The failed members that still count towards a majority.
     pub(crate) missing: Arc<Missing>,
     /// The local health score of Lifeguard, an extension of SWIM. 0 is healthy; a higher score means that this node
@@ -85,14 +87,17 @@ impl Members {
     /// Returns the status of the member with this name, on which the health of its instance depends.
     pub(crate) fn status(&self, name: &str) -> Option<MemberStatus> {
         let member = self.find(name)?;
-        let verdict = match member.state {
+        Some(MemberStatus { verdict: self.verdict(member), since: member.since, is_foreign: !member.reads_own_types() })
+    }
+
+    pub(crate) fn verdict(&self, member: &Member) -> MemberVerdict {
+        match member.state {
             MemberState::Alive => MemberVerdict::Alive,
             MemberState::Suspect => MemberVerdict::Suspected,
             _ if self.replaced.contains(&member.name) => MemberVerdict::Replaced,
             MemberState::Dead => MemberVerdict::Failed,
             MemberState::Left => MemberVerdict::Left,
-        };
-        Some(MemberStatus { verdict, since: member.since, is_foreign: !member.reads_own_types() })
+        }
     }
 
     /// Returns the zones advertised by live members, sorted by name. Only the 16 largest are returned.

@@ -94,6 +94,7 @@ impl Publisher {
     fn is_outdated(&self, swim: &Swim, now: Instant) -> bool {
         let shown = self.shared.members.load();
         shown.health_score != swim.health_score()
+            || shown.crashed != swim.crashed()
             || shown.queued_broadcasts != swim.queued_broadcasts()
             || shown.queued_updates != swim.queued_updates()
             || shown.broadcasts_dropped != swim.stats().broadcasts_dropped
@@ -141,6 +142,7 @@ impl Publisher {
         self.shared.members.store(Arc::new(Members {
             list: Arc::clone(&self.list),
             replaced: swim.replaced(),
+            crashed: swim.crashed(),
             missing: Arc::clone(self.shared.census.lock().missing()),
             health_score: swim.health_score(),
             queued_broadcasts: swim.queued_broadcasts(),

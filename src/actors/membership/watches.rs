@@ -1,6 +1,5 @@
 //! Runs the watches that the core requests.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -47,11 +46,7 @@ impl Handler<WatchEnded> for Membership {
 
 /// Opens a watch before `deadline`, and then waits for its end.
 async fn watch(transport: Arc<dyn Transport>, to: SocketAddr, request: Bytes, deadline: Instant) -> WatchEnd {
-    let mut stream = match transport.connect(to, deadline).await {
-        Ok(stream) => stream,
-        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return WatchEnd::Refused,
-        Err(_) => return WatchEnd::Other,
-    };
+    let Ok(mut stream) = transport.connect(to, deadline).await else { return WatchEnd::Other };
     if write_all_deadline(&mut stream, &request, deadline).await.is_err() {
         return WatchEnd::Other;
     }

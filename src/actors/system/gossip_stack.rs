@@ -229,6 +229,8 @@ pub(super) fn start_gossip(
     let transport_shared = Arc::new(TransportShared {
         env: env.clone(),
         transport,
+        advertised,
+        members: members.clone(),
         plaintext: (!config.memberlist.tls_enabled).then_some(config.memberlist.transport),
         tag,
         queue: queue.clone(),
@@ -287,6 +289,9 @@ pub(super) fn start_gossip(
         seeds: Mutex::new(Vec::new()),
         joined: watch::Sender::new(JoinState::Trying),
     });
+    if !config.kv.uses_gossip() {
+        membership_shared.seed_tracker.reads_other_store();
+    }
     spawner.spawn_in(transport_context, "transport", TransportActor::new(transport_shared.clone()));
     spawner.spawn_in(gossip_context, "gossip", Gossip::new(gossip_shared.clone(), membership_shared.clone()));
     spawner.spawn_in(membership_context, "membership", Membership::new(membership_shared.clone()));

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use annulus_core::backoff::Backoff;
+use annulus_core::test_support::members::alive_at;
 use annulus_core::wire::compact::{Compact, CompactMessage, CrashMessage};
 use annulus_core::wire::message::Ping;
 use annulus_core::wire::{Key, Keyring, PacketOptions, encode_request};
@@ -20,12 +21,17 @@ use crate::actors::supervision::guard::{self, ChildEvent, ChildStatus, RestartPo
 use crate::transport::{BoxFuture, Counters, InboundPacket, MemoryNetwork, MemoryTransport, Stream};
 
 const US: &str = "10.0.0.1:7946";
+const MEMBER: &str = "10.0.0.2:7946";
 
 fn shared(transport: Arc<dyn Transport>, options: &PacketOptions) -> Arc<TransportShared> {
     let wire = WireOptions::new(options.clone());
+    let member = |address: &str| Arc::new(alive_at(address, address.parse().unwrap(), std::time::Instant::now()));
+    let members = Members { list: [US, MEMBER].map(member).into(), ..Members::default() };
     Arc::new(TransportShared {
         env: Env::default(),
         transport,
+        advertised: US.parse().unwrap(),
+        members: Arc::new(ArcSwap::from_pointee(members)),
         plaintext: None,
         tag: None,
         queue: Arc::default(),
@@ -115,9 +121,8 @@ fn watches_are_limited_and_stay_open_until_they_expire_or_the_node_leaves() {
         let options = options("prod", Some(1));
         let shared = shared(Arc::new(network.endpoint(US.parse().unwrap())), &options);
         let _actor = TransportActor::new(shared.clone()).start();
-        let peer = network.endpoint("10.0.0.2:7946".parse().unwrap());
-        let watch = Compact { from: "n".into(), body: CompactMessage::Crash(CrashMessage::Watch) };
-        let request = encode_request(&StreamMessage::User(watch.encode()), &options, &mut rand::make_rng::<StdRng>());
+        let peer = network.endpoint(MEMBER.parse().unwrap());
+        let request = watch_request(&options);
         let watch = async || {
             let start = tokio::time::Instant::now();
             let mut stream = peer.connect(US.parse().unwrap(), start + Duration::from_secs(1)).await.unwrap();
@@ -139,6 +144,28 @@ fn watches_are_limited_and_stay_open_until_they_expire_or_the_node_leaves() {
         };
         assert_eq!(tokio::join!(watch(), leave).0, (5, 1));
     });
+}
+
+#[test]
+fn a_watch_through_a_proxy_is_declined() {
+    // A sidecar connects from this host, and a forwarder to another port.
+    for (bound, source) in [(US, "127.0.0.6:7946"), (US, "10.0.0.1:15001"), ("10.0.0.1:17946", MEMBER)] {
+        run_local(async {
+            let network = MemoryNetwork::new();
+            let options = options("prod", Some(1));
+            let bound = bound.parse().unwrap();
+            let _actor = TransportActor::new(shared(Arc::new(network.endpoint(bound)), &options)).start();
+            let proxy = network.endpoint(source.parse().unwrap());
+            let mut stream = proxy.connect(bound, tokio::time::Instant::now() + Duration::from_secs(60)).await.unwrap();
+            streams::write(&mut stream, &watch_request(&options)).await.unwrap();
+            assert_eq!(stream.read_u8().await.unwrap(), 0, "from {source}");
+        });
+    }
+}
+
+fn watch_request(options: &PacketOptions) -> Bytes {
+    let watch = Compact { from: "n".into(), body: CompactMessage::Crash(CrashMessage::Watch) };
+    encode_request(&StreamMessage::User(watch.encode()), options, &mut rand::make_rng::<StdRng>())
 }
 
 /// Starts an actor with `transport: udp`, and returns a function that streams an encrypted request with a given id.

@@ -1,5 +1,6 @@
 //! Accepts watches: idle streams, whose close shows another member that this process has ended.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use annulus_core::swim::WATCH_LIFETIME;
@@ -9,6 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::TransportShared;
 use super::streams::{self, StreamError};
 use crate::task;
 use crate::transport::Stream;
@@ -16,8 +18,19 @@ use crate::transport::Stream;
 /// Maximum number of accepted watches. A member has two, and a few more while the fleet changes.
 const MAX_ACCEPTED: usize = 8;
 
-/// Sent on a watch by a node that leaves, so that the close is no sign of a crash.
-const LEAVING: &[u8] = &[0];
+/// Sent on a watch so that its close is no sign of a crash.
+pub(super) static STILL_RUNNING: Bytes = Bytes::from_static(&[0]);
+
+impl TransportShared {
+    /// Returns whether a stream has come straight from another member. The restart of a proxy in between would look
+    /// like this node's crash.
+    pub(super) fn is_direct(&self, from: SocketAddr) -> bool {
+        let members = self.members.load();
+        let mut addresses = members.list.iter().filter_map(|member| member.socket_addr());
+        self.transport.local_addr().port() == self.advertised.port()
+            && addresses.any(|address| address != self.advertised && address.ip() == from.ip().to_canonical())
+    }
+}
 
 /// The watches that this node has accepted.
 #[derive(Clone)]
@@ -44,7 +57,7 @@ impl AcceptedWatches {
             tokio::select! {
                 biased;
                 () = leaving.cancelled() => {
-                    let _ = streams::write(&mut stream, &Bytes::from_static(LEAVING)).await;
+                    let _ = streams::write(&mut stream, &STILL_RUNNING).await;
                 }
                 () = closing.cancelled() => {}
                 _ = stream.read_u8() => {}

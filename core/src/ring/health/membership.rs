@@ -41,6 +41,12 @@ pub trait Membership {
     /// Returns the member with this name. Returns `None` if gossip has forgotten it, or has never known the name.
     fn member(&self, name: &str) -> Option<MemberStatus>;
 
+    /// Returns whether the member is dead, and its kernel has shown that its process has ended.
+    fn has_crashed(&self, name: &str) -> bool;
+
+    /// Returns the number of members in this state, including this node.
+    fn count(&self, verdict: MemberVerdict) -> usize;
+
     /// Returns whether any live member is foreign. dskit's members are not named after their instances.
     fn has_foreign_member(&self) -> bool;
 

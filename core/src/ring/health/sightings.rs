@@ -92,8 +92,7 @@ impl Sightings {
         if self.checked.is_none_or(|at| now.mono.saturating_duration_since(at) >= CHECK_INTERVAL) {
             self.checked = Some(now.mono);
             has_changed |= self.ages.check(now, members);
-            let age = |id: &str, timestamp| Some(time.at.saturating_sub(self.ages.sent_at(id, timestamp)?));
-            has_changed |= self.deaths.check(desc, age, now, members);
+            has_changed |= self.deaths.check(desc, now, members);
         }
         self.revision += u64::from(has_changed);
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{Cause, find};
+use super::find;
 use crate::backoff::Backoff;
 use crate::swim::api::{ExchangeId, Output, WatchEnd};
 use crate::swim::members::member::Member;
@@ -62,9 +62,6 @@ struct Watch {
 struct Stream {
     exchange: ExchangeId,
     opened: Instant,
-    /// Whether this is the first stream after a crash of the member's previous watcher. The member may have crashed at
-    /// the same time, and then no watch has closed.
-    is_inherited: bool,
 }
 
 impl Watches {
@@ -76,17 +73,6 @@ impl Watches {
         }
     }
 
-    /// Handles [`Timer::Watches`].
-    pub(crate) fn due(&mut self, now: Instant, shared: &mut Shared) {
-        self.next_update = None;
-        self.update(now, false, shared);
-    }
-
-    /// Takes over the watches of a member that has crashed.
-    pub(crate) fn inherit(&mut self, now: Instant, shared: &mut Shared) {
-        self.update(now, true, shared);
-    }
-
     /// Handles the end of a stream. Returns the process to check, if the end is a sign of a crash.
     pub(crate) fn ended(
         &mut self,
@@ -94,7 +80,7 @@ impl Watches {
         exchange: ExchangeId,
         end: WatchEnd,
         shared: &mut Shared,
-    ) -> Option<(Process, Cause)> {
+    ) -> Option<Process> {
         let watch = self.watches.iter_mut().find(|watch| watch.stream.is_some_and(|one| one.exchange == exchange))?;
         let stream = watch.stream.take()?;
         if now.saturating_duration_since(stream.opened) >= STABLE {
@@ -104,23 +90,19 @@ impl Watches {
         watch.due = due;
         let process = watch.process.clone();
         self.update_by(due, shared);
-        match end {
-            WatchEnd::Closed => Some((process, Cause::Closed)),
-            WatchEnd::Refused if stream.is_inherited => Some((process, Cause::Unwatched)),
-            WatchEnd::Refused | WatchEnd::Other => None,
-        }
+        (end == WatchEnd::Closed).then_some(process)
     }
 
-    /// Watches the current successors, and opens the streams that are due.
-    fn update(&mut self, now: Instant, is_after_crash: bool, shared: &mut Shared) {
+    /// Handles [`Timer::Watches`]: watches the current successors, and opens the streams that are due.
+    pub(crate) fn due(&mut self, now: Instant, shared: &mut Shared) {
+        self.next_update = None;
         let mut former = std::mem::take(&mut self.watches);
         for member in successors(shared) {
             let kept = former.extract_if(.., |watch| member.is_process(&watch.process)).next();
-            let is_inherited = is_after_crash && kept.is_none();
             let mut watch =
                 kept.unwrap_or(Watch { process: member.process(), stream: None, due: now, backoff: REOPEN });
             if watch.due <= now {
-                watch.open(now, is_inherited, shared);
+                watch.open(now, shared);
             }
             self.update_by(watch.due, shared);
             self.watches.push(watch);
@@ -138,7 +120,7 @@ impl Watches {
 }
 
 impl Watch {
-    fn open(&mut self, now: Instant, is_inherited: bool, shared: &mut Shared) {
+    fn open(&mut self, now: Instant, shared: &mut Shared) {
         self.close(shared);
         self.due = now + WATCH_LIFETIME;
         let Some(to) = find(&self.process, shared).and_then(|member| member.destination()) else { return };
@@ -146,7 +128,7 @@ impl Watch {
         let bytes = encode_request(&request, &shared.config.packet, &mut shared.effects.nonces);
         let exchange = shared.effects.next_exchange();
         shared.effects.push(Output::Watch { exchange, to: to.addr, bytes: tagged_request(bytes, to.tag) });
-        self.stream = Some(Stream { exchange, opened: now, is_inherited });
+        self.stream = Some(Stream { exchange, opened: now });
     }
 
     fn close(&mut self, shared: &mut Shared) {

@@ -107,25 +107,25 @@ fn lost_packets_only_delay_the_verdict() {
 }
 
 #[test]
-fn a_member_that_crashes_with_its_watchers_is_found_by_the_next_ones() {
+fn a_member_that_crashes_with_its_watchers_is_found_by_a_suspicion() {
     for seed in seeds(SEEDS) {
         let mut net = fleet(seed, 10, 10);
         let victims = [watchers_of(&net, 1), vec![1]].concat();
         victims.iter().for_each(|victim| net.kill(*victim, Duration::ZERO));
-        net.until(secs(1), "the verdicts", |net| victims.iter().all(|victim| is_dead(net, *victim)));
+        net.until(secs(40), "the verdicts", |net| victims.iter().all(|victim| is_dead(net, *victim)));
     }
 }
 
 #[test]
-fn a_member_without_a_tag_is_dead_after_one_missed_ping() {
+fn a_member_without_a_tag_survives_reloads_of_its_firewall() {
     for seed in seeds(SEEDS) {
-        let mut net = fleet(seed, 9, 10);
-        let start = net.elapsed();
-        net.kill(9, Duration::ZERO);
-        net.until(secs(20), "the verdict", |net| is_dead(net, 9));
-        let events = net.nodes.iter().flat_map(|node| &node.events);
-        let suspicions = events.filter(|(at, event)| *at > start && matches!(event, MemberEvent::Suspected(_)));
-        assert_eq!(suspicions.count(), 0, "seed {seed}");
+        let mut net = fleet(seed, 4, 5);
+        for _ in 0..4 {
+            reject(&mut net, &[4], &[0, 1, 2, 3]);
+            net.run(Duration::from_millis(1500));
+            net.cuts.clear();
+            assert_no_death_within(&mut net, secs(10), seed);
+        }
     }
 }
 

@@ -371,7 +371,6 @@ impl Net {
                     self.nodes[from].streams_opened += 1;
                     match self.at(to).filter(|to| self.reaches(from, *to)) {
                         Some(to) => _ = self.watches.insert((from, exchange), to),
-                        None if self.rejection(from, to).is_some() => self.end_watch(from, exchange, WatchEnd::Refused),
                         None => self.end_watch(from, exchange, WatchEnd::Other),
                     }
                 }

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use annulus_core::ring::Desc;
-use annulus_core::ring::health::membership::{MemberStatus, Membership};
+use annulus_core::ring::health::membership::{MemberStatus, MemberVerdict, Membership};
+use annulus_core::wire::NodeName;
 
 use super::shared::RingShared;
 
@@ -19,6 +20,15 @@ pub(super) struct RingMembers<'a> {
 impl Membership for RingMembers<'_> {
     fn member(&self, name: &str) -> Option<MemberStatus> {
         self.ring.members.as_ref()?.load().status(name)
+    }
+
+    fn has_crashed(&self, name: &str) -> bool {
+        self.ring.members.as_ref().is_some_and(|members| members.load().crashed.contains(&NodeName::from(name)))
+    }
+
+    fn count(&self, verdict: MemberVerdict) -> usize {
+        let Some(members) = self.ring.members.as_ref().map(|members| members.load()) else { return 0 };
+        members.list.iter().filter(|member| members.verdict(member) == verdict).count()
     }
 
     fn has_foreign_member(&self) -> bool {

@@ -46,6 +46,8 @@ struct Death {
     /// When the member was last seen dead or missing.
     last_absent: Instant,
     is_predecessor: bool,
+    /// Whether the member has left or crashed, and cannot merely be out of reach.
+    is_certain: bool,
 }
 
 impl Death {
@@ -98,15 +100,8 @@ impl Deaths {
         }
     }
 
-    /// Checks all instances against the members. Returns whether lookups must skip other instances than before. `age`
-    /// returns the age of an instance's heartbeat.
-    pub(super) fn check(
-        &mut self,
-        desc: &Desc,
-        age: impl Fn(&str, i64) -> Option<Duration>,
-        now: Now,
-        members: &impl Membership,
-    ) -> bool {
+    /// Checks all instances against the members. Returns whether lookups must skip other instances than before.
+    pub(super) fn check(&mut self, desc: &Desc, now: Now, members: &impl Membership) -> bool {
         let death = |(id, entry): (&Arc<str>, &Instance)| Some((id.clone(), self.death(id, entry, now, members)?));
         self.by_id = desc.live().filter_map(death).collect();
         self.moves.retain(|id, moved| {
@@ -117,7 +112,8 @@ impl Deaths {
             now.mono.saturating_duration_since(*moved) < PREDECESSOR_TIMEOUT
                 && members.member(id).is_some_and(is_unchanged)
         });
-        let skipped = self.skip_within.map(|timeout| self.to_skip(desc, age, timeout, now.mono)).unwrap_or_default();
+        let skipped =
+            self.skip_within.map(|timeout| self.to_skip(desc, timeout, now.mono, members)).unwrap_or_default();
         std::mem::replace(&mut self.skipped, skipped) != self.skipped
     }
 
@@ -144,45 +140,39 @@ impl Deaths {
             sending_since: None,
             last_absent: now.mono,
             is_predecessor: self.moves.contains_key(id),
+            is_certain: false,
         });
-        Some(Death { is_predecessor: death.is_predecessor || is_replaced, ..death }.confirmed(entry, now.mono))
+        let is_certain = member.verdict == MemberVerdict::Left || members.has_crashed(id);
+        Some(
+            Death { is_predecessor: death.is_predecessor || is_replaced, is_certain, ..death }
+                .confirmed(entry, now.mono),
+        )
     }
 
-    /// Returns the instances that lookups skip. If more have failed within the last heartbeat timeout than are alive,
-    /// this node is probably cut off, and skips only those that have left.
+    /// Returns the instances that lookups skip.
+    ///
+    /// If more members have recently fallen silent than this node still hears, it is probably cut off. It then believes
+    /// no further death, unless that is certain.
     fn to_skip(
         &self,
         desc: &Desc,
-        age: impl Fn(&str, i64) -> Option<Duration>,
         timeout: Duration,
         now: Instant,
+        members: &impl Membership,
     ) -> BTreeMap<Arc<str>, i64> {
-        let mut skipped = BTreeMap::new();
         if self.by_id.is_empty() {
-            return skipped;
+            return BTreeMap::new();
         }
-        let mut failed = BTreeMap::new();
-        let mut recent_failures = 0_usize;
-        let mut alive = 0_usize;
-        for (id, entry) in desc.live() {
-            let stands = |death: &&Death| {
-                death.last_absent == now && !death.is_predecessor && entry.timestamp <= death.timestamp
-            };
-            match self.by_id.get(id).filter(stands) {
-                Some(death) if death.member.verdict == MemberVerdict::Left => {
-                    skipped.insert(id.clone(), death.timestamp);
-                }
-                Some(death) => {
-                    recent_failures += usize::from(now.saturating_duration_since(death.member.since) <= timeout);
-                    failed.insert(id.clone(), death.timestamp);
-                }
-                None => alive += usize::from(age(id, entry.timestamp).is_some_and(|age| age <= timeout)),
-            }
-        }
-        if recent_failures <= alive {
-            skipped.append(&mut failed);
-        }
-        skipped
+        let stands = |(id, death): &(&Arc<str>, &Death)| {
+            let is_silent = desc.instances.get(*id).is_some_and(|entry| entry.timestamp <= death.timestamp);
+            death.last_absent == now && !death.is_predecessor && is_silent
+        };
+        let deaths = self.by_id.iter().filter(stands);
+        let is_recent = |death: &Death| now.saturating_duration_since(death.member.since) <= timeout;
+        let silent = deaths.clone().filter(|(_, death)| !death.is_certain && is_recent(death)).count();
+        let is_cut_off = silent + members.count(MemberVerdict::Suspected) > members.count(MemberVerdict::Alive);
+        let believed = deaths.filter(|(id, death)| !is_cut_off || death.is_certain || self.skips(id));
+        believed.map(|(id, death)| (id.clone(), death.timestamp)).collect()
     }
 
     /// Returns whether lookups skip the instance.

@@ -14,6 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(in crate::ring::health) struct Members {
     pub(in crate::ring::health) by_name: BTreeMap<String, MemberStatus>,
     pub(in crate::ring::health) may_have_returned: bool,
+    crashed: Vec<&'static str>,
 }
 
 impl Members {
@@ -27,6 +28,14 @@ impl Members {
 impl Membership for Members {
     fn member(&self, name: &str) -> Option<MemberStatus> {
         self.by_name.get(name).copied()
+    }
+
+    fn has_crashed(&self, name: &str) -> bool {
+        self.crashed.contains(&name)
+    }
+
+    fn count(&self, verdict: MemberVerdict) -> usize {
+        self.by_name.values().filter(|member| member.verdict == verdict).count()
     }
 
     fn has_foreign_member(&self) -> bool {
@@ -234,6 +243,39 @@ fn only_a_majority_of_recent_deaths_means_that_this_node_is_cut_off() {
         watcher.gossip("a", Failed);
         assert_eq!(watcher.pass(1), is_cut_off);
     }
+}
+
+#[test]
+fn a_further_death_revives_no_instance() {
+    let mut watcher = Watcher::new();
+    watcher.gossip("a", Failed);
+    assert!(!watcher.pass(5));
+    watcher.beating = vec!["c"];
+    watcher.gossip("b", Failed);
+    assert!(!watcher.pass(5));
+}
+
+#[test]
+fn neither_crashes_nor_deaths_among_many_other_members_mean_that_this_node_is_cut_off() {
+    for has_routers in [false, true] {
+        let mut watcher = Watcher::new();
+        watcher.beating = vec!["c"];
+        match has_routers {
+            true => watcher.gossip("router", Alive),
+            false => watcher.members.crashed = vec!["a", "b"],
+        }
+        watcher.gossip("a", Failed);
+        watcher.gossip("b", Failed);
+        assert!(!watcher.pass(1) && !watcher.snapshot.is_healthy("b", Operation::Write), "routers: {has_routers}");
+    }
+}
+
+#[test]
+fn a_node_that_suspects_its_other_peers_does_not_believe_the_first_death() {
+    let mut watcher = Watcher::new();
+    watcher.gossip("b", Suspected);
+    watcher.gossip("a", Failed);
+    assert!(watcher.pass(1));
 }
 
 #[test]

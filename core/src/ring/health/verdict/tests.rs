@@ -130,11 +130,18 @@ fn starting_ring_waits_for_one_heartbeat_timeout() {
     assert!(ring.check().1[0].1.contains("ring key \"rings/r\""));
 }
 
-#[test]
-fn dead_majority_is_never_healthy_although_lookups_still_use_it() {
+/// Returns a ring in gossip whose instances n3 to n5 have just stopped.
+fn with_silent_majority() -> Scenario {
     let mut ring = Scenario::new(5, 3);
     ring.sightings = Sightings::with_gossip_deaths(ring.options.heartbeat_timeout);
+    ["n1", "n2", "n3", "n4", "n5"].into_iter().for_each(|name| ring.gossip(name, MemberVerdict::Alive));
     (3..=5).for_each(|number| ring.kill(number, 5));
+    ring
+}
+
+#[test]
+fn a_further_death_does_not_improve_the_verdict() {
+    let mut ring = with_silent_majority();
     ring.gossip("n3", MemberVerdict::Failed);
     ring.gossip("n4", MemberVerdict::Failed);
     assert_eq!(ring.check().1, [], "they may be restarting");
@@ -142,6 +149,15 @@ fn dead_majority_is_never_healthy_although_lookups_still_use_it() {
     assert_eq!(ring.check().1[0].0, RingFault::Failing);
     ring.elapsed = 4;
     ring.gossip("n5", MemberVerdict::Failed);
+    assert_eq!(ring.check().0.health, Health::Failing);
+}
+
+#[test]
+fn dead_majority_is_never_healthy_although_lookups_still_use_it() {
+    let mut ring = with_silent_majority();
+    ["n3", "n4", "n5"].into_iter().for_each(|name| ring.gossip(name, MemberVerdict::Failed));
+    ring.check();
+    ring.elapsed = 4;
     let summary = "Gossip has declared n3, n4 and n5 dead, unless this node is cut off. Lookups still return those \
                    instances, so requests may fail.";
     ring.expect(Health::Degraded, &[RingFault::Degraded], summary);
