@@ -96,7 +96,14 @@ impl Gossip {
             self.run_disk_task(task, ctx);
         }
         if let Some(status) = status {
-            self.shared.report_disks(&self.transfers.disk_status(now, &self.shared.contents));
+            let disks = self.transfers.disk_status(now, &self.shared.contents);
+            self.shared.report_disks(&disks);
+            if disks.is_last_disk && self.membership.seed_tracker.loaded_last_disk() {
+                self.membership.report_seeds();
+            }
+            if let Some(accepted) = self.shared.contents.loss_accepted(now) {
+                self.membership.census.lock().forget_failures_before(accepted);
+            }
             self.shared.catch_up.publish(&self.shared.events, self.transfers.registered(), status);
             self.send_requests(ctx);
             while let Some(result) = self.transfers.poll_reviewed() {

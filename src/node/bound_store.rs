@@ -258,14 +258,14 @@ impl Store for NodeBoundStore {
     }
 
     fn delete(&self, key: &str) -> BoxFuture<'_, Result<(), StoreError>> {
-        self.run_on(key, |key| Keys::One(key), Access::Write, |store, key| async move { store.delete(&key).await })
+        self.run_on(key, |key| Keys::One(key), Access::Delete, |store, key| async move { store.delete(&key).await })
     }
 
     fn replace(&self, key: &str, version: u64, value: Option<Value>) -> BoxFuture<'_, Result<bool, StoreError>> {
         self.run_on(
             key,
             |key| Keys::One(key),
-            Access::Write,
+            if value.is_some() { Access::Write } else { Access::Delete },
             move |store, key| async move { store.replace(&key, version, value).await },
         )
     }

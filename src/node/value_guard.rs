@@ -1,15 +1,17 @@
 //! Refuses operations on the application's values while gossip, as the primary store, would get them wrong.
 //!
 //! A node that is not ready for lack of seeds has not seen the cluster's values, so it refuses reads and writes. A
-//! cluster without a disk loses its values when all nodes stop, so it refuses writes. Neither rule applies to rings, to
-//! Annulus's own records, or to the writes with which a migration copies values.
+//! change that reaches no disk is lost when all nodes stop, so a write needs a working disk. Neither rule applies to
+//! rings, to Annulus's own records, or to the writes with which a migration copies values.
 
 use std::sync::Arc;
 
+use annulus_core::kv::gossip::transfer::Saving;
 use annulus_core::kv::{Codecs, StoreError, StoreKind};
 use annulus_core::migration::data_loss::has_disk;
 
 use crate::actors::gossip::catch_up::Keys;
+use crate::actors::gossip::client::GossipClient;
 use crate::actors::membership::seed_tracker::Isolation;
 use crate::actors::membership::shared::{JoinState, MembershipShared};
 use crate::actors::migration::mirror::shared::MirrorShared;
@@ -20,6 +22,8 @@ use crate::actors::system::System;
 pub(super) enum Access {
     Read,
     Write,
+    /// Needs only a disk that has failed, so that a fleet with full disks can shed keys.
+    Delete,
 }
 
 /// See the [module](self).
@@ -27,6 +31,8 @@ pub(super) struct ValueGuard {
     codecs: Arc<Codecs>,
     membership: Arc<MembershipShared>,
     mirror: Option<Arc<MirrorShared>>,
+    /// The gossip store, if changes need a disk.
+    durable: Option<Arc<GossipClient>>,
     /// Why this node has no disk, if its writes therefore need that of another member.
     missing_disk: Option<&'static str>,
 }
@@ -42,6 +48,7 @@ impl ValueGuard {
             codecs: system.codecs.clone(),
             membership: gossip.shared.clone(),
             mirror: system.mirror.clone(),
+            durable: gossip.writer.clone().filter(|_| needs_disk),
             missing_disk: config.disk_obstacles().next().filter(|_| needs_disk),
         })
     }
@@ -50,7 +57,8 @@ impl ValueGuard {
     pub(super) fn is_open(&self, keys: Keys<'_>, access: Access) -> bool {
         let is_joining = *self.membership.joined.borrow() == JoinState::Trying;
         let is_isolated = *self.membership.seed_tracker.isolation.borrow() != Isolation::None;
-        let may_refuse = is_joining || is_isolated || self.lacking_disk(access).is_some();
+        let may_be_lost = self.needs_working_disk(access).is_some_and(|store| !store.is_saved(keys));
+        let may_refuse = is_joining || is_isolated || may_be_lost || self.lacking_disk(access).is_some();
         !may_refuse || !self.may_read_gossip() || keys.scopes(&self.codecs).is_empty()
     }
 
@@ -98,13 +106,30 @@ impl ValueGuard {
         drop(isolation.wait_for(|isolation| *isolation != Isolation::Ending).await);
         self.check_seeds()?;
 
-        let Some(cause) = self.lacking_disk(access) else { return Ok(()) };
-        let (Keys::One(key) | Keys::Prefix(key)) = keys;
-        let reason = format!(
-            "no member keeps values on disk, so a stop of all nodes would lose them. On this node, {cause}. To keep \
-             values only in memory, set memberlist.durable: false"
-        );
-        Err(StoreError::refused(StoreKind::Memberlist, "a change", key, reason))
+        if let Some(cause) = self.lacking_disk(access) {
+            let (Keys::One(key) | Keys::Prefix(key)) = keys;
+            let reason = format!(
+                "no member keeps values on disk, so a stop of all nodes would lose them. On this node, {cause}. To keep \
+                 values only in memory, set memberlist.durable: false"
+            );
+            return Err(StoreError::refused(StoreKind::Memberlist, "a change", key, reason));
+        }
+
+        let Some(store) = self.needs_working_disk(access) else { return Ok(()) };
+        let cause = match store.await_saving(keys).await? {
+            Saving::Works => return Ok(()),
+            Saving::NoDisk => "no live member has a working disk. Start one, or fix the problem disk_failed",
+            Saving::LacksType | Saving::Unknown => {
+                "no member with a working disk is known to have registered the value's type. Give this node a working \
+                 node.data_dir"
+            }
+        };
+        let reason = format!("a stop of all nodes would lose the change, because {cause}");
+        Err(StoreError::unavailable(StoreKind::Memberlist, reason))
+    }
+
+    fn needs_working_disk(&self, access: Access) -> Option<&GossipClient> {
+        self.durable.as_deref().filter(|_| access == Access::Write)
     }
 
     /// Waits until the primary is known and, if it is gossip, until the first join has ended. Returns whether it is.
@@ -128,7 +153,7 @@ impl ValueGuard {
 
     /// Returns why this node has no disk, if the operation needs one and no other member has one.
     fn lacking_disk(&self, access: Access) -> Option<&'static str> {
-        self.missing_disk.filter(|_| access == Access::Write && !has_disk(&self.membership.members.load().list))
+        self.missing_disk.filter(|_| access != Access::Read && !has_disk(&self.membership.members.load().list))
     }
 
     /// Returns `true` if gossip is the primary, or the primary is not known yet.

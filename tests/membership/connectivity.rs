@@ -93,12 +93,10 @@ async fn mistyped_label_reports_alone_on_the_node_and_foreign_label_on_its_seeds
     until("the cluster is complete", async || is_complete(&one, 2) && is_complete(&two, 2)).await;
     let lost = start(&network, 3, &[addr(1), addr(2)], |memberlist| {
         memberlist.cluster_label = "prdo".into();
-        memberlist.max_join_retries = 2;
-        memberlist.min_join_backoff = Duration::from_millis(700);
     })
     .await;
 
-    // While it retries the join, the node is not ready and reports why.
+    // The node is not ready, and reports why.
     until("it is alone", async || {
         problem(&lost, "alone", &id(3)).is_some_and(|alone| alone.severity == Severity::NotReady)
     })
@@ -110,12 +108,6 @@ async fn mistyped_label_reports_alone_on_the_node_and_foreign_label_on_its_seeds
     {
         assert!(text.contains(part), "{part} in {text}");
     }
-    // After its last join attempt, the node becomes ready so that it does not block pods that start in sequence. It
-    // still reports the problem.
-    until_with_state("it is ready", || lost.ready(), async || lost.ready().is_ok()).await;
-    let (status, text) = page(&lost, "/ready").await;
-    assert_eq!(status, 200, "{text}");
-    assert!(text.starts_with("ready\nwarning: ") && text.contains("warning: alone (node-3)"), "{text}");
     for seed in [addr(1), addr(2)] {
         let unreachable = until_problem(&lost, "seed_unreachable", &seed.to_string()).await;
         assert!(unreachable.text.contains("closed the connection without an answer"), "{unreachable}");

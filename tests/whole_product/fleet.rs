@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus::config::{ByteSize, Config, ReadyWithoutSeeds, StoreKind, StoreName};
+use annulus::config::{ByteSize, Config, StoreKind, StoreName};
 use annulus::testing::{Cluster, MemoryBackend, RING};
 use annulus::{Node, Operation};
 use annulus_testkit::cluster::runtime_file::{RuntimeFile, WIRED};
@@ -257,7 +257,6 @@ fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number:
         // A page holds one or two keys, and push/pull carries no values.
         gossip.page_size = ByteSize(256);
     }
-    gossip.ready_without_seeds = ReadyWithoutSeeds::Always;
     config.kv.lease_stores = LEASE_STORES.map(str::to_owned).into();
     match stores {
         Stores::Old => config.kv.set_store(setup.old),

@@ -37,6 +37,7 @@ mod rows;
 mod server;
 mod stories;
 mod tables;
+mod trust;
 mod values;
 mod verdict;
 mod world;

@@ -237,10 +237,18 @@ impl PowerCut<'_> {
             1 => Roster::Lost,
             _ => Roster::Thinned,
         };
+        // The changes that only an outdated disk has confirmed are lost if a problem names its file.
+        let mut set_aside = self.subjects(ProblemCode::DiskSetAside);
+        for image in last.values().filter(|image| self.outdated.iter().any(|disk| disk.node == image.disk.node)) {
+            let path = image.path.display().to_string();
+            if set_aside.contains(&path) && !damaged.contains(&path) {
+                set_aside.retain(|other| *other != path);
+                surviving.retain(|disk| disk.node != image.disk.node);
+            }
+        }
         self.check(surviving)?;
 
         damaged.sort();
-        let set_aside = self.subjects(ProblemCode::DiskSetAside);
         ensure!(set_aside == damaged, "the disks {damaged:?} are damaged, but problems name {set_aside:?}");
         let named = self.subjects(ProblemCode::DiskOutdated);
         ensure!(named.is_empty() || !self.outdated.is_empty(), "no disk is outdated, but problems name {named:?}");

@@ -379,7 +379,6 @@ fn migration_step_manifests_match_the_guide() {
 
         // Step 4 leaves one store and removes the migration settings. The runtime file stays.
         wired["kv"] = block(&guide, "Remove the old store")["kv"].clone();
-        wired["memberlist"].as_object_mut().unwrap().remove("ready_without_seeds");
         assert_eq!(settings("4-tear-down", "store.yaml"), wired);
         let sets = ["StatefulSet annulus-zone-a", "StatefulSet annulus-zone-b", "StatefulSet annulus-zone-c"];
         let without_credentials = [&sets[..], &["store.yaml"]].concat();

@@ -37,7 +37,8 @@ pub enum Concern {
     /// cannot confirm.
     ///
     /// A failed member counts until this node has reached a majority without it, so the smaller side of a network
-    /// partition cannot confirm. A node counts only the members that it has met since its start.
+    /// partition cannot confirm. If the key is saved on disks, more than half of those must confirm too. Otherwise a
+    /// node counts only the members that it has met since its start.
     Majority,
     /// At least one node in more than half of the zones, including this node's zone. A member's zone is that of its
     /// instance in one of this node's rings. All members without a zone count as one zone.

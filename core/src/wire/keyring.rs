@@ -30,6 +30,9 @@ pub(super) const TAG: usize = 16;
 /// Separates the secret of the message ports from the key's id. It is part of their wire format.
 const MESSAGE_CONTEXT: &[u8] = b"annulus message port";
 
+/// The salt of a key's fingerprint. It is part of the stored format.
+const FINGERPRINT_SALT: &[u8] = b"annulus disk";
+
 /// Maximum number of keys in a [`Keyring`]. An undecryptable packet is tried with every key, so this limits the work
 /// that an attacker can cause. A rotation needs two keys.
 pub const MAX_KEYS: usize = 8;
@@ -65,6 +68,7 @@ pub struct Key(Arc<Inner>);
 struct Inner {
     cipher: Cipher,
     digest: [u8; 32],
+    fingerprint: u64,
     message_secret: [u8; 32],
 }
 
@@ -99,7 +103,9 @@ impl Key {
             len => return Err(KeyError::Length(len)),
         };
         let message_secret = Sha256::new().chain_update(MESSAGE_CONTEXT).chain_update(bytes).finalize().into();
-        Ok(Self(Arc::new(Inner { cipher, digest: Sha256::digest(bytes).into(), message_secret })))
+        let salted: [u8; 32] = Sha256::new().chain_update(FINGERPRINT_SALT).chain_update(bytes).finalize().into();
+        let fingerprint = u64::from_be_bytes(std::array::from_fn(|at| salted[at]));
+        Ok(Self(Arc::new(Inner { cipher, digest: Sha256::digest(bytes).into(), fingerprint, message_secret })))
     }
 
     /// Parses a key in standard base64 with padding, as printed by `serf keygen` and `consul keygen`.
@@ -141,6 +147,13 @@ impl Key {
             Cipher::Aes192(_) => 192,
             Cipher::Aes256(_) => 256,
         }
+    }
+
+    /// Returns the salted hash by which a disk remembers the key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fingerprint(&self) -> u64 {
+        self.0.fingerprint
     }
 
     /// Returns the pre-shared key of the message ports, which is derived from this key.

@@ -155,9 +155,10 @@ problem_codes! {
         remedy: "Set `memberlist.advertise_addr` on that member, or bind a reachable address.",
     }
     Alone = "alone" {
-        explanation: "The node knows no other member, so it forms a separate cluster and ring. This is normal for the \
-            first node until the second joins. A node without seeds has this problem only during a migration, if its \
-            ring has other live instances. Otherwise it shows the notice `no_seeds`.",
+        explanation: "The node knows no other member, or only ones that most seeds reject too, so it forms a \
+            separate cluster and ring. This is normal for the first node until the second joins. A node without seeds \
+            has this problem only during a migration, if its ring has other live instances. Otherwise it \
+            shows the notice `no_seeds`.",
         remedy: "The message gives each seed's error. Check `memberlist.join_members`, transports, cluster labels, \
             encryption keys, DNS and firewalls.",
         not_ready: "depending on `memberlist.ready_without_seeds`",
@@ -231,19 +232,21 @@ problem_codes! {
     }
     DiskFailed = "disk_failed" {
         explanation: "The node cannot read or write the [file of values](durability.md) in the subject, or the disk \
-            has not responded for 20 seconds. Rings and values keep working, but this disk confirms nothing.",
+            has not responded for 20 seconds. This disk confirms nothing. Rings and reads keep working, and so do \
+            writes while another member has a working disk.",
         remedy: "Free space in `node.data_dir`, or correct its permissions. The node retries at least every 30 \
             seconds. If another file has appeared at the path, move it away. Do not stop all nodes meanwhile.",
     }
     DiskOutdated = "disk_outdated" {
         explanation: "The node in the subject merged an [outdated disk](durability.md#what-a-starting-node-does), \
-            because it may have held the only copy of a change. Removed keys and entries may have returned.",
+            because too few other disks were present to do without it. Removed keys and entries may have returned.",
         remedy: "Check the values and remove them again. Then [end the doubt](durability.md#doubt) with `annulus kv \
             accept-loss`.",
     }
     DiskSetAside = "disk_set_aside" {
-        explanation: "The file in the subject was damaged or came from another cluster. The node kept it under the \
-            name in the message, and started a new one. Values that no other member has are missing.",
+        explanation: "The file in the subject was damaged, was outdated or came from another cluster. The node kept it \
+            under the name in the message, and started a new one. Values that no other member has are \
+            missing.",
         remedy: "Check the values, and [restore](durability.md#files-that-were-set-aside) missing ones. Then run \
             `annulus kv accept-loss`.",
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use annulus_core::cold::ColdSort as _;
+use annulus_core::kv::gossip::durability::Holder;
 use annulus_core::ring::Snapshot;
 use annulus_core::swim::{Member, Missing, Trailer};
 use annulus_core::wire::{MemberState, NodeName};
@@ -17,6 +18,13 @@ pub(crate) struct Candidate {
     pub(crate) zone: usize,
     pub(crate) trailer: Trailer,
     is_suspect: bool,
+}
+
+impl Candidate {
+    /// Returns `true` if this is the node that a roster names.
+    pub(crate) fn is(&self, holder: &Holder) -> bool {
+        self.trailer.durable.is_some_and(|disk| disk.node == holder.node)
+    }
 }
 
 /// See the [module](self).

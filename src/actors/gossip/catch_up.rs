@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use annulus_core::kv::codec::Scope;
-use annulus_core::kv::gossip::transfer::ScopeStatus;
+use annulus_core::kv::gossip::durability::Holder;
+use annulus_core::kv::gossip::transfer::{Saving, ScopeStatus};
 use annulus_core::kv::{Codecs, StoreError, StoreKind, StoreName};
 
 use crate::actors::diagnostics::events::EventHub;
@@ -94,6 +95,31 @@ impl CatchUp {
         let published = self.published.borrow();
         let scope = Scope::of_key(&self.codecs, key);
         scope.and_then(|scope| published.scopes.get(&scope)).is_some_and(|status| status.is_far_behind)
+    }
+
+    /// Returns whether changes of these keys would reach a disk.
+    pub(crate) fn saving(&self, keys: Keys<'_>) -> Saving {
+        self.saving_in(&self.published.borrow(), keys)
+    }
+
+    /// Like [`CatchUp::saving`], once that is known.
+    pub(super) async fn await_saving(&self, keys: Keys<'_>) -> Saving {
+        let known = |published: &Published| {
+            Some(self.saving_in(published, keys)).filter(|saving| *saving != Saving::Unknown || published.closed)
+        };
+        self.until(known).await
+    }
+
+    fn saving_in(&self, published: &Published, keys: Keys<'_>) -> Saving {
+        let of_scope = |scope: &Scope| published.scopes.get(scope).map_or(Saving::Unknown, |status| status.saving);
+        keys.scopes(&self.codecs).iter().map(of_scope).max().unwrap_or_default()
+    }
+
+    /// Returns the members of the roster of a key's scope, if it counts disks.
+    pub(crate) fn holders(&self, key: &str) -> Vec<Holder> {
+        let published = self.published.borrow();
+        let status = Scope::of_key(&self.codecs, key).and_then(|scope| published.scopes.get(&scope));
+        status.map(|status| status.holders.clone()).unwrap_or_default()
     }
 
     /// Returns `true` if a type was registered that the gossip actor has not seen yet.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use actix::Addr;
 use annulus_core::clock::Now;
 use annulus_core::kv::gossip::GossipStore;
+use annulus_core::kv::gossip::transfer::Saving;
 use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Decide, Entry, Reads, Store, StoreError, StoreName, Value, Watch,
 };
@@ -84,6 +85,19 @@ impl GossipClient {
             self.actor.do_send(RearmTimer);
         }
         must_wait
+    }
+
+    /// Returns whether changes of these keys would reach a disk, once the node has caught up on them.
+    pub(crate) async fn await_saving(&self, keys: Keys<'_>) -> Result<Saving, StoreError> {
+        if self.must_wait(keys) {
+            self.shared.catch_up.wait(keys).await?;
+        }
+        Ok(self.shared.catch_up.await_saving(keys).await)
+    }
+
+    /// Returns whether changes of these keys are known to reach a disk.
+    pub(crate) fn is_saved(&self, keys: Keys<'_>) -> bool {
+        self.shared.catch_up.saving(keys) == Saving::Works
     }
 
     /// Returns `true` if a write of `key` would wait neither for the node nor for another writer.

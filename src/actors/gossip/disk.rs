@@ -8,6 +8,7 @@ use std::time::Duration;
 use actix::{ActorFutureExt, AsyncContext, Context, Recipient, WrapFuture};
 use annulus_core::kv::gossip::durability::{Disk, DiskStatus, DoubtProblem, Outcome, Owner, Primary, Task, Unsaved};
 use annulus_core::swim::Durable;
+use annulus_core::wire::Key;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use rand::RngExt as _;
@@ -19,6 +20,7 @@ use super::shared::GossipShared;
 use crate::actors::diagnostics::notices::{self, Notice};
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
+use crate::actors::membership::seed_tracker::Isolation;
 use crate::actors::protocol::{DiskTask, SaveKey, SetMeta};
 use crate::actors::supervision::batch::Outbox;
 
@@ -128,12 +130,14 @@ impl GossipShared {
 }
 
 impl Gossip {
-    /// Passes the current primary store and labels to the core.
+    /// Passes the current primary store, labels and keys to the core.
     pub(super) fn update_disk(&mut self) {
         let Some((link, disk)) = self.shared.disk.get().zip(self.transfers.disk_mut()) else { return };
         let options = self.membership.wire.options();
         disk.primary = *link.primary.lock();
         options.label.as_bytes().clone_into(&mut disk.owner.label);
+        disk.gossip_keys = options.keyring.iter().map(Key::fingerprint).collect();
+        disk.awaits_seeds = matches!(*self.membership.seed_tracker.isolation.borrow(), Isolation::Unready(_));
         disk.owner.accepted_labels = options.accepted_labels.iter().map(|label| label.as_bytes().to_vec()).collect();
     }
 

@@ -45,6 +45,9 @@ pub(super) fn fleet(members: &[Arc<Member>], own: &NodeName) -> Fleet {
         if trailer.own_types && !trailer.observer {
             fleet.lacks_gossip_primary &= trailer.removals.is_some_and(|window| window.central_primary);
             fleet.durable_holders.extend(disk.map(|disk| disk.node));
+            let works = disk.is_some_and(|disk| !disk.has_failed);
+            fleet.has_working_disk |= works && is_own;
+            fleet.working_disks.extend((works && !is_own).then(|| member.name.clone()));
         }
         // An observer neither writes nor compares digests, so its window and its stores do not matter.
         fleet.lacks_window |= !trailer.observer && trailer.removals.is_none_or(|window| window.central_primary);

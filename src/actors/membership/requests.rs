@@ -144,6 +144,10 @@ impl Handler<SetMeta> for Membership {
         if self.swim.has_left() {
             return Err(MetaError::Closed);
         }
+        if matches!(change, SetMeta::CentralPrimary(true)) {
+            self.shared.seed_tracker.reads_other_store();
+            self.shared.report_seeds();
+        }
         let meta = {
             let mut local_meta = self.shared.local_meta.lock();
             match change {

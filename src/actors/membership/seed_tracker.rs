@@ -4,6 +4,8 @@
 //! reports that per seed (`seed_unreachable`, `seed_unresolved`), and as `alone` if no other member is known. Readiness
 //! may depend on `alone`.
 
+mod first_join;
+
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::SocketAddr;
@@ -16,6 +18,7 @@ use annulus_core::wording::list_with;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
+use self::first_join::FirstJoin;
 use super::members::Members;
 use super::rejected_peers::{RejectedPeers, describe_label};
 use crate::actors::diagnostics::events::EventHub;
@@ -109,6 +112,8 @@ pub(crate) struct SeedName {
     pub(crate) problem: Option<String>,
     /// Whether a lookup has been overdue since the name last resolved.
     pub(crate) was_overdue: bool,
+    /// Whether DNS failed in the last resolution, rather than reporting that the name has no address.
+    pub(crate) has_dns_failed: bool,
     /// Whether the name is a literal address that needs no DNS lookup.
     pub(crate) is_address: bool,
 }
@@ -147,6 +152,7 @@ struct State {
     /// The seeds that have left in order and not returned, with the time at which this node saw that.
     left: BTreeMap<SocketAddr, Instant>,
     phase: JoinPhase,
+    first_join: FirstJoin,
     /// Whether another member has ever been seen.
     had_peers: bool,
     /// The problems that are currently raised.
@@ -202,8 +208,9 @@ impl Contacted {
 
 impl SeedTracker {
     pub(crate) fn new(names: &[String], readiness: ReadyWithoutSeeds) -> Self {
+        let first_join = if names.is_empty() { FirstJoin::Over } else { FirstJoin::Pending };
         let names = names.iter().map(|name| SeedName { name: name.clone(), ..SeedName::default() }).collect();
-        let book = Mutex::new(State { names, ..State::default() });
+        let book = Mutex::new(State { names, first_join, ..State::default() });
         Self { readiness, book, isolation: watch::Sender::default() }
     }
 
@@ -217,6 +224,21 @@ impl SeedTracker {
 
     pub(crate) fn set_phase(&self, phase: JoinPhase) {
         self.book().phase = phase;
+    }
+
+    /// Records that the node reads another store than gossip, so that it has the cluster's data without a seed.
+    pub(crate) fn reads_other_store(&self) {
+        self.book().first_join = FirstJoin::Over;
+    }
+
+    /// Records that the node has loaded the only disk that counts. Returns `true` if that is news.
+    pub(crate) fn loaded_last_disk(&self) -> bool {
+        let first_join = &mut self.book().first_join;
+        let is_news = *first_join == FirstJoin::Pending;
+        if is_news {
+            *first_join = FirstJoin::HasLastDisk;
+        }
+        is_news
     }
 
     /// Records a new resolution of the seed names, and counts its lookups.
@@ -299,14 +321,16 @@ impl SeedTracker {
         }
         found.truncate(MAX_PROBLEMS);
         let mut unready = None;
-        if !has_peers {
-            let severity = match (self.readiness, book.phase) {
-                (ReadyWithoutSeeds::Never, _) => Severity::NotReady,
-                (ReadyWithoutSeeds::AfterRetries, JoinPhase::Retrying) => Severity::NotReady,
-                (ReadyWithoutSeeds::AfterRetries | ReadyWithoutSeeds::Always, _) => Severity::Warning,
-            };
-            let text = alone(&seeds, book.had_peers, self.readiness, severity);
-            unready = (severity == Severity::NotReady).then(|| text.clone());
+        let first_join_wait = book.continue_first_join(&seeds);
+        let wait = match self.readiness {
+            ReadyWithoutSeeds::Always => None,
+            ReadyWithoutSeeds::AfterRetries => first_join_wait,
+            ReadyWithoutSeeds::Never => Some(" (memberlist.ready_without_seeds: never)"),
+        };
+        if !has_peers || (wait.is_some() && book.is_shut_out(&seeds)) {
+            let text = if has_peers { shut_out(&seeds) } else { alone(&seeds, book.had_peers, wait) };
+            let severity = if wait.is_some() { Severity::NotReady } else { Severity::Warning };
+            unready = wait.map(|_| text.clone());
             found.push(SeedProblem { code: ProblemCode::Alone, subject: context.own.to_owned(), severity, text });
         }
         self.update_isolation(unready, has_peers);
@@ -514,7 +538,8 @@ fn unreachable(failed: &[&SeedStatus], addresses: usize) -> String {
     )
 }
 
-fn alone(seeds: &[SeedStatus], had_peers: bool, readiness: ReadyWithoutSeeds, severity: Severity) -> String {
+/// Returns the text of the problem `alone`. `wait` ends its sentence about readiness, if the node is not ready.
+fn alone(seeds: &[SeedStatus], had_peers: bool, wait: Option<&str>) -> String {
     let failed = || seeds.iter().filter(|seed| seed.reason.is_some());
     let why = if failed().next().is_some() {
         format!("seeds failed ({})", reasons(failed(), |seed| Some(seed.seed.clone())))
@@ -524,18 +549,18 @@ fn alone(seeds: &[SeedStatus], had_peers: bool, readiness: ReadyWithoutSeeds, se
         "the seeds point only to this node".to_owned()
     };
     let since = if had_peers { "is known any more" } else { "has been seen since startup" };
-    let until = match (severity, readiness) {
-        (Severity::Warning, _) => "",
-        (Severity::NotReady, ReadyWithoutSeeds::AfterRetries) => {
-            ". The node is not ready until a seed answers or memberlist.max_join_retries attempts have been made"
-        }
-        (Severity::NotReady, _) => {
-            ". The node is not ready until a seed answers (memberlist.ready_without_seeds: never)"
-        }
-    };
+    let until = wait.map(|wait| format!(". The node is not ready until a seed answers{wait}")).unwrap_or_default();
     format!(
         "no other member {since}: {why}. Check memberlist.join_members and the seeds. This node runs as a one-node \
          cluster, gets no gossip about other instances, and keeps retrying{until}"
+    )
+}
+
+fn shut_out(seeds: &[SeedStatus]) -> String {
+    let reasons = reasons(seeds.iter().filter(|seed| seed.failed()), |seed| Some(seed.seed.clone()));
+    format!(
+        "most seeds reject this node and the members that it has met ({reasons}). Correct their settings. The node is \
+         not ready until the seeds accept it"
     )
 }
 

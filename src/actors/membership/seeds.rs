@@ -27,6 +27,9 @@ const DEFAULT_PORT: u16 = 7946;
 /// after 5 s, and can wait for a minute.
 const MAX_SILENCE: Duration = Duration::from_secs(8);
 
+/// The texts of `EAI_AGAIN` in glibc and in musl. The standard library does not expose that code.
+const RESOLVER_OUTAGES: [&str; 2] = ["Temporary failure", "Try again"];
+
 /// Maximum concurrent lookups of the targets of one SRV name.
 #[cfg(feature = "dns-srv")]
 const CONCURRENT_TARGETS: usize = 32;
@@ -50,7 +53,34 @@ struct Seed {
 }
 
 /// Resolved addresses and resolution errors.
-type Found = (Vec<SocketAddr>, Vec<String>);
+#[derive(Debug, Default)]
+struct Found {
+    addresses: Vec<SocketAddr>,
+    errors: Vec<LookupError>,
+}
+
+impl Found {
+    fn of(result: Result<Vec<SocketAddr>, LookupError>) -> Self {
+        match result {
+            Ok(addresses) => Self { addresses, errors: Vec::new() },
+            Err(error) => Self { addresses: Vec::new(), errors: vec![error] },
+        }
+    }
+}
+
+/// Why a name was not resolved.
+#[derive(Debug)]
+pub(super) struct LookupError {
+    pub(super) text: String,
+    /// Whether DNS has failed, so that the name may have addresses.
+    pub(super) is_outage: bool,
+}
+
+impl From<String> for LookupError {
+    fn from(text: String) -> Self {
+        Self { text, is_outage: false }
+    }
+}
 
 /// One step in the resolution of a seed name.
 pub(crate) struct Progress {
@@ -110,9 +140,9 @@ impl Seeds {
     pub(crate) fn record(&mut self, progress: Progress) -> Vec<SocketAddr> {
         let Some(Seed { status, last, found }) = self.seeds.get_mut(progress.seed) else { return Vec::new() };
         match progress.step {
-            Step::Found((addresses, problems)) => {
-                found.0.extend(&addresses);
-                found.1.extend(problems);
+            Step::Found(Found { addresses, errors }) => {
+                found.addresses.extend(&addresses);
+                found.errors.extend(errors);
                 status.addresses = sorted(status.addresses.iter().chain(&addresses));
                 return addresses;
             }
@@ -123,7 +153,9 @@ impl Seeds {
             }
             Step::Finished => {}
         }
-        let (addresses, mut problems) = std::mem::take(found);
+        let Found { addresses, errors } = std::mem::take(found);
+        status.has_dns_failed = errors.iter().any(|error| error.is_outage);
+        let mut problems: Vec<String> = errors.into_iter().map(|error| error.text).collect();
         if addresses.is_empty() && problems.is_empty() {
             problems.push("resolved to no address".to_owned());
         }
@@ -174,7 +206,7 @@ fn steps(lookup: BoxStream<'static, Found>) -> BoxStream<'static, Step> {
 /// Resolves one name. An SRV name yields a result for each target.
 fn lookup(name: &str, server: Option<SocketAddr>) -> BoxStream<'static, Found> {
     if let Some(address) = literal(name) {
-        stream::iter([(vec![address], Vec::new())]).boxed()
+        stream::iter([Found::of(Ok(vec![address]))]).boxed()
     } else if let Some(name) = name.strip_prefix("dnssrv+") {
         service(name, server, true)
     } else if let Some(name) = name.strip_prefix("dnssrvnoa+") {
@@ -186,8 +218,8 @@ fn lookup(name: &str, server: Option<SocketAddr>) -> BoxStream<'static, Found> {
     }
 }
 
-fn failure(error: String) -> BoxStream<'static, Found> {
-    stream::iter([(Vec::new(), vec![error])]).boxed()
+fn failure(error: LookupError) -> BoxStream<'static, Found> {
+    stream::iter([Found::of(Err(error))]).boxed()
 }
 
 /// Resolves an SRV name. A port in the name overrides the ports in the records.
@@ -201,30 +233,28 @@ fn service(name: &str, server: Option<SocketAddr>, with_addresses: bool) -> BoxS
         for (host, its_port) in resolver.targets(&name).await? {
             lookups.push(target(with_addresses.then(|| resolver.clone()), host, port.unwrap_or(its_port)));
         }
-        Ok::<_, String>(stream::iter(lookups).buffer_unordered(CONCURRENT_TARGETS).boxed())
+        Ok::<_, LookupError>(stream::iter(lookups).buffer_unordered(CONCURRENT_TARGETS).boxed())
     };
     stream::once(async move { targets.await.unwrap_or_else(failure) }).flatten().boxed()
 }
 
 #[cfg(not(feature = "dns-srv"))]
 fn service(_: &str, _: Option<SocketAddr>, _: bool) -> BoxStream<'static, Found> {
-    failure("SRV lookups need the `dns-srv` feature; rebuild this program with it".to_owned())
+    failure("SRV lookups need the `dns-srv` feature; rebuild this program with it".to_owned().into())
 }
 
 /// Resolves the target of an SRV record with `resolver`, or with the system resolver.
 #[cfg(feature = "dns-srv")]
 async fn target(resolver: Option<srv::Resolver>, host: String, port: u16) -> Found {
     if let Some(resolver) = resolver {
-        return match resolver.addresses(&host).await {
-            Ok(ips) => (ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect(), Vec::new()),
-            Err(error) => (Vec::new(), vec![error]),
-        };
+        let ips = resolver.addresses(&host).await;
+        return Found::of(ips.map(|ips| ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()));
     }
     // Try the fully qualified name first, which skips the search domains. Fall back to the name without the final dot,
     // as used in `/etc/hosts`.
     let found = addresses_of(&host, port).await;
     match host.strip_suffix('.') {
-        Some(host) if !found.1.is_empty() => addresses_of(host, port).await,
+        Some(host) if !found.errors.is_empty() => addresses_of(host, port).await,
         _ => found,
     }
 }
@@ -232,10 +262,11 @@ async fn target(resolver: Option<srv::Resolver>, host: String, port: u16) -> Fou
 /// Resolves a host with the system resolver.
 async fn addresses_of(host: &str, port: u16) -> Found {
     let host = host.trim_matches(['[', ']']);
-    match tokio::net::lookup_host((host, port)).await {
-        Ok(addresses) => (addresses.collect(), Vec::new()),
-        Err(error) => (Vec::new(), vec![format!("{host}: {error}")]),
-    }
+    let describe = |error: std::io::Error| {
+        let text = format!("{host}: {error}");
+        LookupError { is_outage: RESOLVER_OUTAGES.iter().any(|outage| text.contains(outage)), text }
+    };
+    Found::of(tokio::net::lookup_host((host, port)).await.map(Iterator::collect).map_err(describe))
 }
 
 /// Parses a name that is a literal IP address, with or without a port.
@@ -257,7 +288,7 @@ mod tests {
 
     use super::*;
 
-    async fn resolve(names: &[&str]) -> Found {
+    async fn resolve(names: &[&str]) -> (Vec<SocketAddr>, Vec<String>) {
         let mut seeds = Seeds::new(names.iter().map(|name| (*name).to_owned()).collect(), None);
         seeds.resolve().await;
         (seeds.addresses(), seeds.errors())
@@ -298,7 +329,7 @@ mod tests {
         let address: SocketAddr = "10.0.0.1:1".parse().unwrap();
         let slow = async move {
             tokio::time::sleep(MAX_SILENCE * 3 / 2).await;
-            (vec![address], Vec::new())
+            Found::of(Ok(vec![address]))
         };
         let mut steps = steps(stream::once(slow).boxed());
         let mut seeds = Seeds::new(vec!["peers".to_owned()], None);

@@ -8,8 +8,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
+use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{Name, RData};
+
+use super::seeds::LookupError;
 
 /// A DNS client.
 #[derive(Clone)]
@@ -43,8 +46,8 @@ impl Resolver {
     ///
     /// # Errors
     /// Fails if no server responds or the record does not exist.
-    pub(crate) async fn targets(&self, service: &str) -> Result<Vec<(String, u16)>, String> {
-        let answer = self.0.srv_lookup(name(service)?).await.map_err(|error| error.to_string())?;
+    pub(super) async fn targets(&self, service: &str) -> Result<Vec<(String, u16)>, LookupError> {
+        let answer = self.0.srv_lookup(name(service)?).await.map_err(|error| failure(&error, error.to_string()))?;
         let target = |data: &RData| match data {
             // A target of `.` means that the service is not available (RFC 2782).
             RData::SRV(srv) if !srv.target.is_root() => Some((srv.target.to_ascii(), srv.port)),
@@ -57,10 +60,15 @@ impl Resolver {
     ///
     /// # Errors
     /// Fails if no server responds or the host has no address.
-    pub(crate) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
-        let answer = self.0.lookup_ip(name(host)?).await.map_err(|error| format!("{host}: {error}"))?;
+    pub(super) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, LookupError> {
+        let answer =
+            self.0.lookup_ip(name(host)?).await.map_err(|error| failure(&error, format!("{host}: {error}")))?;
         Ok(answer.iter().collect())
     }
+}
+
+fn failure(error: &NetError, text: String) -> LookupError {
+    LookupError { text, is_outage: !error.is_no_records_found() }
 }
 
 /// Parses a DNS name. The rules for international names forbid an underscore inside a label, but DNS allows it, and

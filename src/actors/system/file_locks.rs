@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-use crate::config::{Config, ConfigProblem, state_file};
+use crate::config::{Config, ConfigProblem, VALUES_FILE, state_file};
 
 /// Number of attempts to take a lock. With the pauses between them, they take two seconds. Retrying is needed because a
 /// node that this process has just dropped may still hold the lock.
@@ -37,8 +37,9 @@ impl FileLocks {
     /// locks or the file is not writable, raises a problem and continues without it.
     ///
     /// # Errors
-    /// Fails if another running node holds one of the locks.
+    /// Fails if another running node holds one of the locks, or if the node's disk can be neither written nor loaded.
     pub(crate) fn take(config: &Config, events: &EventHub) -> Result<Self, ConfigProblem> {
+        check_disk(config)?;
         let mut held = Vec::new();
         let mut missing = Vec::new();
         for lock in configured_locks(config) {
@@ -94,11 +95,28 @@ struct Lock {
 }
 
 impl Lock {
-    fn take(&self, attempts: u32) -> Result<File, TryLockError> {
+    fn of_data_dir(config: &Config) -> Self {
+        let path = Path::new(&config.node.data_dir).join(".lock");
+        Self { setting: "node.data_dir".to_owned(), path, creates_directory: true }
+    }
+
+    fn open(&self) -> std::io::Result<File> {
         if let Some(directory) = self.path.parent().filter(|_| self.creates_directory) {
-            std::fs::create_dir_all(directory).map_err(TryLockError::Error)?;
+            std::fs::create_dir_all(directory)?;
         }
-        lock_file(&self.path, attempts)
+        OpenOptions::new().create(true).truncate(false).write(true).open(&self.path)
+    }
+
+    fn take(&self, attempts: u32) -> Result<File, TryLockError> {
+        let file = self.open().map_err(TryLockError::Error)?;
+        for _ in 1..attempts {
+            match file.try_lock() {
+                Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
+                Err(error) => return Err(error),
+                Ok(()) => return Ok(file),
+            }
+        }
+        file.try_lock().map(|()| file)
     }
 
     /// Returns the text that follows the setting's name if another node holds the lock.
@@ -119,11 +137,22 @@ impl Lock {
     }
 }
 
+/// Fails if the node should keep values in a directory that it cannot write, and that has none to load.
+fn check_disk(config: &Config) -> Result<(), ConfigProblem> {
+    let directory = Path::new(&config.node.data_dir);
+    if !config.has_disk() || File::open(directory.join(VALUES_FILE)).is_ok() {
+        return Ok(());
+    }
+    let lock = Lock::of_data_dir(config);
+    let Err(error) = lock.open() else { return Ok(()) };
+    let reason = format!("cannot write to {}: {error}. Check its owner and its permissions", directory.display());
+    Err(ConfigProblem { key: lock.setting, reason })
+}
+
 fn configured_locks(config: &Config) -> Vec<Lock> {
     let mut locks = Vec::new();
     if !config.node.data_dir.is_empty() {
-        let path = Path::new(&config.node.data_dir).join(".lock");
-        locks.push(Lock { setting: "node.data_dir".to_owned(), path, creates_directory: true });
+        locks.push(Lock::of_data_dir(config));
     }
     for (index, ring) in config.rings.iter().enumerate().filter(|(_, ring)| ring.join) {
         if !ring.tokens_file_path.is_empty() {
@@ -132,18 +161,6 @@ fn configured_locks(config: &Config) -> Vec<Lock> {
         }
     }
     locks
-}
-
-fn lock_file(path: &Path, attempts: u32) -> Result<File, TryLockError> {
-    let file = OpenOptions::new().create(true).truncate(false).write(true).open(path).map_err(TryLockError::Error)?;
-    for _ in 1..attempts {
-        match file.try_lock() {
-            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
-            Err(error) => return Err(error),
-            Ok(()) => return Ok(file),
-        }
-    }
-    file.try_lock().map(|()| file)
 }
 
 #[cfg(test)]
@@ -179,11 +196,15 @@ mod tests {
     }
 
     #[test]
-    fn lock_failures_are_reported_as_problems() {
+    fn an_unwritable_directory_stops_a_durable_node_and_is_a_problem_of_any_other() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("a file"), "").unwrap();
-        let config = config(&directory.path().join("a file/below"));
+        let mut config = config(&directory.path().join("a file/below"));
         let events = EventHub::default();
+        let refused = FileLocks::take(&config, &events).unwrap_err().to_string();
+        assert!(refused.contains("node.data_dir: cannot write to"), "{refused}");
+
+        config.memberlist.durable = false;
         FileLocks::take(&config, &events).unwrap();
         assert_eq!(events.current_problems().len(), 2);
     }

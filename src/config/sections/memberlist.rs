@@ -49,8 +49,8 @@ pub enum TlsMode {
 pub enum ReadyWithoutSeeds {
     /// The node is ready.
     Always,
-    /// The node becomes ready after `max_join_retries` attempts. Without this limit, pods that each start only when the
-    /// previous one is ready would wait forever.
+    /// The node becomes ready after `max_join_retries` attempts if it may be the first of its fleet: no seed rejects
+    /// it, and it is a seed itself or the seeds have no address. It does not wait while gossip is not the primary store.
     #[default]
     AfterRetries,
     /// The node is not ready while it is alone, even if it had joined earlier.
@@ -149,7 +149,7 @@ section! {
         #[at_least(1)]
         pub abort_if_cluster_fast_join_fails_min_nodes: u32 = 1,
         /// Whether a node that has seeds but knows no other member is ready: always, after_retries (after
-        /// max_join_retries attempts), or never (not even if it had joined earlier).
+        /// max_join_retries attempts, if it may be the first node), or never (not even if it had joined earlier).
         pub ready_without_seeds: ReadyWithoutSeeds,
         /// Label sent with every packet and stream to keep separate clusters from merging. At most 255 bytes. Without
         /// encryption_keys it is required beyond loopback, but may be written as "" for no label.

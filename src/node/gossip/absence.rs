@@ -43,7 +43,7 @@ impl Node {
         let claim = gossip.read(|store| store.claim_removals(now, key).filter(|_| !store.may_miss_keys(now)));
         let Some(claim) = claim else { return false };
 
-        let mut tally = self.tally_of_copies(gossip, Concern::Majority);
+        let mut tally = self.tally_of_copies(gossip, key, Concern::Nodes(1));
         tally.concern = Concern::Nodes(tally.by.len() + tally.able().count());
         let tally = self.collect(gossip.clone(), claim, tally, request_copies, within).await;
         tally.is_ok_and(|tally| tally.is_enough())

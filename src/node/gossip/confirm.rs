@@ -83,7 +83,7 @@ impl Node {
             check_key()?;
         }
 
-        let tally = self.tally_of_copies(gossip, concern);
+        let tally = self.tally_of_copies(gossip, key, concern);
         let Ok(tally) = self.collect(gossip.clone(), claim.clone(), tally, request_copies, within).await else {
             return Err(Unconfirmed::discarded(concern));
         };
@@ -99,7 +99,7 @@ impl Node {
     }
 
     /// Returns a tally of copies in memory, in which only this node has confirmed.
-    pub(super) fn tally_of_copies(&self, gossip: &GossipShared, concern: Concern) -> Tally {
+    pub(super) fn tally_of_copies(&self, gossip: &GossipShared, key: &str, concern: Concern) -> Tally {
         let own = self.gossip_name();
         let candidates = self.candidates(gossip);
         let peers =
@@ -108,7 +108,7 @@ impl Node {
         able.shuffle(&mut self.system.env.rng());
         let able = candidates.interleaved(able);
 
-        let mut tally = Tally::new(concern, candidates, able);
+        let mut tally = Tally::new(gossip, key, concern, candidates, able);
         tally.by.insert(own.to_owned(), 0);
         tally
     }

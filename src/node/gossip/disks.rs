@@ -72,7 +72,7 @@ impl Node {
 
         let candidates = self.candidates(&gossip);
         let able = candidates.disks.clone();
-        let tally = Tally::new(concern, candidates, able);
+        let tally = Tally::new(&gossip, key, concern, candidates, able);
 
         let name = key.to_owned();
         let request = move |gossip: &GossipShared, claim: &Claim, round: Vec<NodeName>, id: u64| {

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_core::cold::ColdSort as _;
 use annulus_core::kv::confirmation::Concern;
+use annulus_core::kv::gossip::durability::Holder;
 use annulus_core::kv::gossip::{Claim, Discarded};
 use annulus_core::wire::NodeName;
 
-use crate::actors::gossip::candidates::Candidates;
+use crate::actors::gossip::candidates::{Candidate, Candidates};
 use crate::actors::gossip::confirmations::RETRY_INTERVAL;
 use crate::actors::gossip::shared::GossipShared;
 use crate::node::Node;
@@ -19,6 +21,8 @@ use crate::task;
 pub(super) struct Tally {
     pub(super) concern: Concern,
     candidates: Arc<Candidates>,
+    /// The roster of the key's disks, if the concern counts it. It outlasts a restart, unlike the candidates.
+    holders: Vec<Holder>,
     /// The positions of the candidates that can confirm, in the order in which to ask them.
     able: Vec<usize>,
     /// The members that have confirmed, each with how far its clock is ahead, in milliseconds.
@@ -26,9 +30,19 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// Returns a tally without confirmations.
-    pub(super) fn new(concern: Concern, candidates: Arc<Candidates>, able: Vec<usize>) -> Self {
-        Self { concern, candidates, able, by: BTreeMap::new() }
+    /// Returns a tally for `key` without confirmations.
+    pub(super) fn new(
+        gossip: &GossipShared,
+        key: &str,
+        concern: Concern,
+        candidates: Arc<Candidates>,
+        mut able: Vec<usize>,
+    ) -> Self {
+        let holders = if matches!(concern, Concern::Nodes(_)) { Vec::new() } else { gossip.catch_up.holders(key) };
+        if concern == Concern::Majority {
+            able.cold_sort_by_key(|at| !holders.iter().any(|holder| candidates.all[*at].is(holder)));
+        }
+        Self { concern, candidates, holders, able, by: BTreeMap::new() }
     }
 
     /// Returns the members that can confirm, in the order in which to ask them.
@@ -48,18 +62,36 @@ impl Tally {
     /// Returns the failed members that the concern still counts.
     pub(super) fn failed(&self) -> impl Iterator<Item = String> {
         let counts_failed = !matches!(self.concern, Concern::Nodes(_));
-        self.candidates.missing.names.iter().filter(move |_| counts_failed).map(NodeName::to_string)
+        let failed = self.candidates.missing.names.iter().filter(move |_| counts_failed).map(NodeName::to_string);
+        failed.chain(self.unseen().map(|holder| holder.name.clone()))
+    }
+
+    /// Returns the members of the roster that are neither alive nor known to have failed, as after a restart.
+    fn unseen(&self) -> impl Iterator<Item = &Holder> {
+        let Candidates { all, missing, .. } = &*self.candidates;
+        self.holders.iter().filter(|holder| {
+            !all.iter().any(|one| one.is(holder)) && !missing.names.iter().any(|name| name.as_str() == holder.name)
+        })
+    }
+
+    fn confirmed(&self) -> impl Iterator<Item = &Candidate> {
+        self.by.keys().filter_map(|node| self.candidates.find(node))
     }
 
     /// Returns the least number of further confirmations that can meet the concern.
     fn missing(&self) -> usize {
         match self.concern {
             Concern::Nodes(nodes) => nodes.saturating_sub(self.by.len()),
-            Concern::Majority => self.candidates.majority().saturating_sub(self.by.len()),
+            Concern::Majority => {
+                let needed = if self.holders.is_empty() { 0 } else { self.holders.len() / 2 + 1 };
+                let reached = self.confirmed().filter(|one| self.holders.iter().any(|holder| one.is(holder))).count();
+                self.candidates.majority().saturating_sub(self.by.len()).max(needed.saturating_sub(reached))
+            }
             Concern::MajorityOfZones => {
-                let reached: BTreeSet<_> =
-                    self.by.keys().filter_map(|node| Some(self.candidates.find(node)?.zone)).collect();
-                (self.candidates.zones / 2 + 1).saturating_sub(reached.len())
+                let reached: BTreeSet<_> = self.confirmed().map(|one| one.zone).collect();
+                // Each unseen member may have a zone of its own.
+                let zones = self.candidates.zones + self.unseen().count();
+                (zones / 2 + 1).saturating_sub(reached.len())
             }
         }
     }

@@ -102,6 +102,32 @@ fn the_disk_of_another_member_suffices_until_that_member_leaves() {
 }
 
 #[test]
+fn writes_wait_for_the_return_of_the_only_member_with_a_disk() {
+    let mut cluster = production(3, &[0], |_, _| ());
+    write(&cluster, 1, "limits").unwrap();
+    cluster.advance(5 * SECOND);
+    cluster.kill(0);
+    cluster.advance(SECOND);
+    assert!(matches!(write(&cluster, 1, "other"), Err(StoreError::Unavailable { .. })));
+    assert_eq!(http_status(&cluster, 1, "PUT", ""), 503);
+
+    cluster.restart(0);
+    cluster.complete();
+    write(&cluster, 1, "other").unwrap();
+}
+
+#[test]
+fn the_disk_of_a_member_without_the_type_permits_no_write_until_it_registers_that() {
+    let cluster = production(2, &[0], |_, _| ());
+    let write = || cluster.run(cluster.node(1).kv::<Map>("late/").cas("key", |_| Ok(Some(Map::new()))));
+    let error = write().unwrap_err();
+    assert!(matches!(error, StoreError::Unavailable { .. }) && error.to_string().contains("type"), "{error}");
+
+    cluster.run(cluster.node(0).kv::<Map>("late/").get("key")).unwrap();
+    cluster.until("the write succeeds", || write().is_ok());
+}
+
+#[test]
 fn an_observer_with_a_data_dir_keeps_no_values() {
     let fleet = Fleet::with(2, |number, config| {
         config.node.observer = number == 1;

@@ -215,6 +215,8 @@ mod slow {
         ALL.iter().for_each(|node| fleet.skew(*node, -DAY_MILLIS));
         fleet.start(&[0, 1]);
         fleet.start(&[2]);
-        fleet.assert_finding("disk_outdated", "node-2");
+        fleet.assert_entries(&["kept"]);
+        fleet.assert_finding("disk_set_aside", "because they were outdated");
+        assert!(keys_in(&fleet.files_set_aside(2)[0]).contains(&"app/only here".to_owned()));
     }
 }

@@ -35,6 +35,7 @@ use self::confirm::Waiter;
 pub use self::findings::DoubtProblem;
 use self::lineage::Lineage;
 pub use self::record::{Owner, Record};
+pub use self::roster::Holder;
 use self::saved::{Phase, Saved};
 pub use self::status::DiskStatus;
 pub use self::suspicion::Unsaved;
@@ -71,6 +72,10 @@ pub struct Disk {
     pub owner: Owner,
     /// The primary store, once it is known.
     pub primary: Option<Primary>,
+    /// The fingerprints of the node's current gossip keys.
+    pub gossip_keys: Vec<u64>,
+    /// Whether the node is not ready for lack of seeds.
+    pub awaits_seeds: bool,
     /// The path of the file, for messages.
     pub file: String,
     pub(super) node: u32,
@@ -120,6 +125,8 @@ impl Disk {
         Self {
             owner,
             primary: None,
+            gossip_keys: Vec::new(),
+            awaits_seeds: false,
             file: String::new(),
             node,
             last_id: seed,

@@ -48,6 +48,7 @@ use self::doubts::DoubtPush;
 use self::failures::Failures;
 use self::message::MAX_SCOPES;
 pub use self::message::{Coverage, Envelope, Request, Response, TransferError, is_transfer};
+pub use self::replica::Saving;
 use self::replica::{Replica, View};
 use self::review::Review;
 pub use self::review::{Purpose, Reviewed};
@@ -423,14 +424,18 @@ impl Transfers {
         let mut passes = self.replicas.values().filter(|replica| replica.pass.is_some()).count();
         let mut questions = BTreeMap::<NodeName, Vec<Scope>>::new();
         let mut is_busy = false;
+        let cluster = self.cluster(store);
 
         for replica in self.replicas.values_mut() {
             if let Some(disk) = &mut self.disk {
-                replica.judge_disk(view, disk);
+                replica.judge_disk(view, &cluster, disk);
             }
             let mut needs = replica.decide(view);
-            let partner = replica.poll_peer(view);
-            needs.summaries.extend(partner.filter(|peer| !needs.summaries.contains(peer)));
+            for peer in replica.poll_peer(view).into_iter().chain(replica.possible_savers(view)) {
+                if !needs.summaries.contains(&peer) {
+                    needs.summaries.push(peer);
+                }
+            }
             is_busy |= replica.is_busy() || !needs.summaries.is_empty() || needs.pass.is_some();
 
             for peer in needs.summaries.into_iter().filter(|peer| is_allowed(peer) && !is_asked(peer)) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::objection::Objection;
+use crate::kv::gossip::transfer::Saving;
 use crate::kv::{StoreKind, StoreName};
 use crate::swim::{Durable, Member, Trailer};
 use crate::wire::MemberState;
@@ -21,8 +22,7 @@ fn disk_of(member: &Member) -> Option<Durable> {
     Trailer::of(&member.announced)?.durable
 }
 
-/// Returns `true` if a member that has not left keeps values on disk. Unreachable members and failed disks count, so
-/// that a fault does not stop writes.
+/// Returns `true` if a member that has not left keeps values on disk. Unreachable members and failed disks count.
 #[must_use]
 pub fn has_disk(members: &[Arc<Member>]) -> bool {
     members.iter().any(|member| member.state != MemberState::Left && disk_of(member).is_some())
@@ -39,9 +39,9 @@ pub struct DiskObjections {
 
 /// The evidence for the gate `disks`, on a node that holds values and has not turned `memberlist.durable` off.
 #[derive(Clone, Copy, Debug)]
-pub struct DiskCheck<'a> {
-    /// The known members, including this node.
-    pub members: &'a [Arc<Member>],
+pub struct DiskCheck {
+    /// Whether a change of any value would reach a disk.
+    pub saving: Saving,
     /// The migration's old store.
     pub from: StoreName,
     /// The migration's new store.
@@ -52,24 +52,26 @@ pub struct DiskCheck<'a> {
     pub is_development: bool,
 }
 
-impl DiskCheck<'_> {
+impl DiskCheck {
     /// Returns the objection to the next step.
     #[must_use]
     pub fn objection(&self) -> Option<Objection> {
         if self.to != StoreKind::Memberlist {
             return None;
         }
-        let works = |member: &Arc<Member>| member.is_live() && disk_of(member).is_some_and(|disk| !disk.has_failed);
+        let cause = match self.saving {
+            Saving::Works => return None,
+            Saving::NoDisk => "no member has a working disk",
+            Saving::Unknown | Saving::LacksType => "no member with a working disk is known to save all types of values",
+        };
         let consequence = if self.has_flipped {
-            let is_loss = self.from != StoreKind::InMemory && !self.members.iter().any(works);
-            is_loss.then_some("after the seal a stop of all nodes would lose the values")?
+            (self.from != StoreKind::InMemory).then_some("after the seal a stop of all nodes would lose the values")?
         } else {
-            let is_outage = !self.is_development && !has_disk(self.members);
-            is_outage.then_some("after the flip writes of values would be refused")?
+            (!self.is_development).then_some("after the flip writes of values would be refused")?
         };
         let reason = format!(
-            "no member has a working disk, so {consequence}. Give the nodes a node.data_dir, or set \
-             memberlist.durable: false to keep values only in memory"
+            "{cause}, so {consequence}. Give the nodes a node.data_dir, or set memberlist.durable: false to keep values \
+             only in memory"
         );
         Some(Objection::Violated { reason })
     }

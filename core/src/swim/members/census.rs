@@ -69,6 +69,14 @@ impl Census {
         }
     }
 
+    /// Stops counting the members that had failed when an operator accepted their loss.
+    pub fn forget_failures_before(&mut self, accepted: Instant) {
+        if !self.missing.names.is_empty() {
+            self.peers.retain(|_, peer| peer.failed.is_none_or(|at| at > accepted));
+            self.recount();
+        }
+    }
+
     /// Returns the failed members that still count. The allocation stays the same until they change.
     #[must_use]
     pub fn missing(&self) -> &Arc<Missing> {

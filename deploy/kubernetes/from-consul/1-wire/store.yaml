@@ -4,7 +4,6 @@ kv:
   consul: { host: "consul:8500" }
 memberlist:
   cluster_label: prod.example
-  ready_without_seeds: always        # only during the migration: the first node has no peers
   durable: true
   join_members: ["dns+annulus-gossip:7946"]
 runtime_config: { file: [/etc/annulus/runtime.yaml] }

@@ -6,7 +6,6 @@ kv:
     username: annulus
 memberlist:
   cluster_label: prod.example
-  ready_without_seeds: always        # only during the migration: the first node has no peers
   durable: true
   join_members: ["dns+annulus-gossip:7946"]
 runtime_config: { file: [/etc/annulus/runtime.yaml] }

@@ -73,7 +73,7 @@ async fn leave_consul(store: &str, leases: &str, settings: &str, arguments: &[&s
     let multi = format!("store: multi, multi: {{ primary: consul, secondary: {store} }}");
     configure(
         &format!("{multi}, lease_stores: [consul, {leases}], {old}{settings}"),
-        "migration: { enabled: true, require_parity: true, steady_for: 5s }\nmemberlist: { ready_without_seeds: always }",
+        "migration: { enabled: true, require_parity: true, steady_for: 5s }",
     );
     fleet.restart(0..MAX_NODES).await;
     for goal in ["flipped", "sealed", "clean"] {

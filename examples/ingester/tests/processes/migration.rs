@@ -140,7 +140,7 @@ mod slow {
 
         fleet.configure(&format!(
             "kv: {{ store: multi, multi: {{ primary: consul, secondary: memberlist }}, {old} }}\n\
-             memberlist: {{ cluster_label: logs, ready_without_seeds: always }}\n\
+             memberlist: {{ cluster_label: logs }}\n\
              migration: {{ enabled: true, require_parity: true, steady_for: 5s }}"
         ));
         fleet.restart_all().await;

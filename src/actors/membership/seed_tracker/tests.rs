@@ -82,6 +82,7 @@ fn describe_label(name: &str, addresses: &[&str], problem: Option<&str>) -> Seed
         addresses,
         problem: problem.map(str::to_owned),
         was_overdue: false,
+        has_dns_failed: false,
         is_address: name.parse::<SocketAddr>().is_ok(),
     }
 }
@@ -90,7 +91,7 @@ const A: &str = "10.0.0.2:7946";
 const B: &str = "10.0.0.3:7946";
 
 #[test]
-fn unjoined_node_is_not_ready_until_retries_are_exhausted_and_reports_the_cause() {
+fn unjoined_node_is_not_ready_and_reports_the_cause() {
     let world = World::new(&[A, B], ReadyWithoutSeeds::AfterRetries);
     world.fails(A, ContactErrorKind::Closed);
     assert!(world.problems().is_empty(), "nodes starting together need time to find each other");
@@ -98,14 +99,73 @@ fn unjoined_node_is_not_ready_until_retries_are_exhausted_and_reports_the_cause(
     world.fails(B, ContactErrorKind::Refused);
     let seeds = [format!("seed_unreachable {A}"), format!("seed_unreachable {B}")];
     assert_eq!(world.problems(), [&["!alone me".to_owned()][..], &seeds].concat());
-    world.book.set_phase(JoinPhase::Over);
-    assert_eq!(world.problems(), [&["alone me".to_owned()][..], &seeds].concat());
     let text = world.text("alone");
     assert!(
         text.contains(A) && text.contains(r#"the label "prdo""#) && text.contains("nothing is listening"),
         "{text}"
     );
     assert_eq!(world.outcomes(), ["closed", "refused"]);
+}
+
+impl World {
+    fn is_ready(&self) -> bool {
+        !self.problems().contains(&"!alone me".to_owned())
+    }
+}
+
+#[test]
+fn only_a_node_that_may_be_the_first_starts_alone_after_its_retries() {
+    use ContactErrorKind::{Closed, Keys, Label, Refused, Timeout, Tls};
+    for kind in [Refused, Timeout, Closed, Keys, Label, Tls] {
+        for seeds in [&[A][..], &[A, OWN]] {
+            let world = World::new(seeds, ReadyWithoutSeeds::default());
+            world.fails(A, kind);
+            world.book.set_phase(JoinPhase::Retrying);
+            assert!(!world.is_ready());
+            world.book.set_phase(JoinPhase::Over);
+            let may_be_first = seeds.contains(&OWN) && matches!(kind, Refused | Timeout);
+            assert_eq!(world.is_ready(), may_be_first, "{kind:?} with {seeds:?}");
+
+            world.fails(A, Keys);
+            assert_eq!(world.is_ready(), may_be_first, "a node that has served stays ready");
+        }
+    }
+}
+
+#[test]
+fn new_nodes_that_most_seeds_reject_are_not_ready_although_they_have_met() {
+    const C: &str = "10.0.0.4:7946";
+    for (rejecting, is_ready) in [(&[B][..], true), (&[B, C], false)] {
+        let mut world = World::new(&[A, B, C, OWN], ReadyWithoutSeeds::default());
+        world.members(&[("me", OWN), ("a", A)]);
+        rejecting.iter().for_each(|seed| world.fails(seed, ContactErrorKind::Keys));
+        world.book.set_phase(JoinPhase::Over);
+        assert_eq!(world.is_ready(), is_ready);
+        world.fails(C, ContactErrorKind::Refused);
+        assert!(world.is_ready());
+    }
+}
+
+#[test]
+fn a_name_without_addresses_ends_the_wait_and_a_failure_of_dns_does_not() {
+    let world = World::new(&[A], ReadyWithoutSeeds::default());
+    world.book.set_phase(JoinPhase::Over);
+    for has_dns_failed in [true, false] {
+        let name = SeedName { has_dns_failed, ..describe_label("peers", &[], Some("no address")) };
+        world.book.resolved(world.now, vec![name]);
+        assert_eq!(world.is_ready(), !has_dns_failed);
+    }
+}
+
+#[test]
+fn the_last_disk_needs_no_retries_unless_a_seed_rejects_the_node() {
+    let world = World::new(&[A], ReadyWithoutSeeds::default());
+    world.book.set_phase(JoinPhase::Retrying);
+    world.fails(A, ContactErrorKind::Keys);
+    world.book.loaded_last_disk();
+    assert!(!world.is_ready());
+    world.fails(A, ContactErrorKind::Refused);
+    assert!(world.is_ready());
 }
 
 #[test]

@@ -15,6 +15,7 @@ use annulus_core::swim::Mirroring;
 
 use super::Mirror;
 use super::shared::MirrorShared;
+use crate::actors::gossip::catch_up::Keys;
 use crate::actors::protocol::SetMeta;
 
 /// Maximum interval between listings of the keys under `kv.prefix`.
@@ -95,12 +96,9 @@ impl Mirror {
 impl MirrorShared {
     /// Evaluates the gate `disks` for the flip from `from` to `to`, or for the seal if that flip is over.
     pub(crate) fn disk_objection(&self, from: StoreName, to: StoreName, has_flipped: bool) -> Option<Objection> {
-        if !self.config.needs_disk || !self.gossip.as_ref()?.contents.has_values() {
-            return None;
-        }
-        let members = self.members.as_ref()?.load();
-        let is_development = self.config.is_development;
-        DiskCheck { members: &members.list, from, to, has_flipped, is_development }.objection()
+        let gossip = self.gossip.as_ref().filter(|gossip| self.config.needs_disk && gossip.contents.has_values())?;
+        let saving = gossip.catch_up.saving(Keys::Prefix(""));
+        DiskCheck { saving, from, to, has_flipped, is_development: self.config.is_development }.objection()
     }
 
     /// Lists the keys under `kv.prefix` in the store `side`, keeping only those that this node neither mirrors nor

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use annulus::config::{Config, ReadyWithoutSeeds};
+use annulus::config::Config;
 use annulus::testing::{Cluster, RING};
 use annulus::{Node, Problem, ProblemCode};
 use annulus_testkit::faults::device::SimulatedDevice;
@@ -84,11 +84,10 @@ pub(super) struct Pods {
     _directory: TempDir,
 }
 
-fn configure(config: &mut Config, pod: Pod, directory: &Path) {
+fn configure(config: &mut Config, pod: Pod, disks: Disks, directory: &Path) {
     config.node.id = format!("pod-{}", pod.id);
     if let Some(volume) = pod.volume {
         config.node.data_dir = directory.join(format!("volume-{volume}")).display().to_string();
-        config.memberlist.durable = true;
     }
     let ring = &mut config.rings[0];
     ring.num_tokens = 4;
@@ -96,7 +95,9 @@ fn configure(config: &mut Config, pod: Pod, directory: &Path) {
     ring.min_ready_duration = Duration::ZERO;
     let gossip = &mut config.memberlist;
     gossip.join_members = (0..SEEDS).map(|slot| Cluster::gossip_address(slot).to_string()).collect();
-    gossip.ready_without_seeds = ReadyWithoutSeeds::Always;
+    gossip.cluster_label = "pods".to_owned();
+    gossip.gossip_verify_incoming = false;
+    gossip.durable = disks != Disks::None;
     gossip.removal_window = WINDOW;
     gossip.left_ingesters_timeout = TOMBSTONE_LIFETIME;
     gossip.obsolete_entries_timeout = TOMBSTONE_LIFETIME;
@@ -112,8 +113,8 @@ impl Pods {
         let root = directory.path().to_owned();
         let builder = Cluster::builder(1)
             .seed(seed)
-            .configure(move |slot, config| configure(config, found.borrow()[&slot], &root));
-        let builder = builder.build_with(|_, builder| values::register(builder));
+            .configure(move |slot, config| configure(config, found.borrow()[&slot], disks, &root));
+        let builder = builder.build_with(|_, builder| values::register(builder.like_production()));
         let cluster = builder.devices(|_| SimulatedDevice::new(0)).without_sockets().start();
 
         let journal = cluster.run(async { Oracle::shared() });
@@ -134,6 +135,8 @@ impl Pods {
             cluster,
             _directory: directory,
         };
+        // The first node tries the other seed for five minutes.
+        pods.cluster.advance(300 * SECOND);
         pods.await_ready().unwrap();
         pods.cluster.run(pods.clients.create_records(20));
         pods.start_clients();

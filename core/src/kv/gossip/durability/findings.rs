@@ -1,6 +1,7 @@
 //! Describes the doubts for problems and exports.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use crate::clock::Now;
 use crate::kv::gossip::state::Contents;
@@ -9,6 +10,9 @@ use crate::wording;
 
 /// Maximum number of doubts that one problem describes.
 const MAX_DESCRIBED: usize = 3;
+
+/// How far the clock of the node that accepts a loss may be ahead.
+const MAX_CLOCK_LEAD: Duration = Duration::from_secs(5);
 
 /// A problem that reports doubts, with its subject.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,6 +116,16 @@ impl Contents {
     #[must_use]
     pub fn has_new_doubts(&self) -> bool {
         self.lock().doubts.has_news
+    }
+
+    /// Returns the end of the second in which an operator last accepted a loss.
+    #[must_use]
+    pub fn loss_accepted(&self, now: Now) -> Option<Instant> {
+        let seconds = self.lock().doubts.record.loss_accepted()?.try_into().ok()?;
+        let end = Duration::from_secs(seconds).checked_add(Duration::from_secs(1))?;
+        // A time far ahead would excuse all failures until then.
+        let is_plausible = end <= now.unix + MAX_CLOCK_LEAD;
+        now.mono.checked_sub(now.unix.saturating_sub(end)).filter(|_| is_plausible)
     }
 
     /// Records that an export of all values has succeeded.

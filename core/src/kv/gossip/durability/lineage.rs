@@ -15,6 +15,9 @@ const MAX_DISKS: usize = 256;
 /// Maximum number of loads remembered.
 const MAX_LOADS: usize = 32;
 
+/// Maximum number of gossip keys remembered.
+const MAX_GOSSIP_KEYS: usize = 32;
+
 /// Maximum length of a node's id in a load, in bytes.
 const MAX_NODE_ID: usize = 256;
 
@@ -40,6 +43,9 @@ pub(crate) struct Lineage {
     /// must found it. They are kept apart from the roster, because their earlier date must never outrank it.
     #[prost(message, optional, tag = "6")]
     pub(crate) founders: Option<Roster>,
+    /// The fingerprints of the gossip keys under which the copy was saved. Added in format 10.
+    #[prost(fixed64, repeated, tag = "7")]
+    pub(crate) gossip_keys: Vec<u64>,
 }
 
 /// A node merged its disk into the copy.
@@ -71,6 +77,7 @@ impl Lineage {
         }
         self.add_marks(other.marks.keys().map(|id| (*id, 0)));
         self.add_loads(other.valid_loads().cloned());
+        self.add_gossip_keys(&other.gossip_keys);
         outdated
     }
 
@@ -132,6 +139,15 @@ impl Lineage {
         self.loads.sort();
         self.loads.dedup();
         self.loads.drain(..self.loads.len().saturating_sub(MAX_LOADS));
+    }
+
+    pub(crate) fn add_gossip_keys(&mut self, keys: &[u64]) {
+        for key in keys.iter().take(MAX_GOSSIP_KEYS) {
+            if !self.gossip_keys.contains(key) {
+                self.gossip_keys.push(*key);
+            }
+        }
+        self.gossip_keys.drain(..self.gossip_keys.len().saturating_sub(MAX_GOSSIP_KEYS));
     }
 
     pub(crate) fn add_marks(&mut self, marks: impl IntoIterator<Item = (u64, u64)>) {

@@ -107,4 +107,7 @@ pub(crate) struct Unloaded {
     pub(crate) writer: Option<u32>,
     #[prost(message, optional, tag = "5")]
     pub(crate) roster: Option<Version>,
+    /// Whether the disk was written under gossip keys that the cluster is not known to have used.
+    #[prost(bool, tag = "6")]
+    pub(crate) has_other_keys: bool,
 }

@@ -85,6 +85,15 @@ struct Member {
     name: String,
 }
 
+/// A member of a roster of disks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Holder {
+    /// The checksum of the node's id.
+    pub node: u32,
+    /// The node's name, for messages.
+    pub name: String,
+}
+
 /// Where a node keeps a scope.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Storage {
@@ -166,7 +175,17 @@ impl Roster {
 
     /// Returns `true` if all other members have left or were dropped, so that only the disk with this id counts.
     pub(crate) fn has_shrunk_to(&self, disk: u64) -> bool {
-        self.has_met && matches!(&self.members[..], [only] if only.disk == Some(disk))
+        self.has_met && self.is_only(disk)
+    }
+
+    pub(crate) fn is_only(&self, disk: u64) -> bool {
+        matches!(&self.members[..], [only] if only.disk == Some(disk))
+    }
+
+    /// Returns the members, if the roster counts disks.
+    pub(crate) fn holders(&self) -> Vec<Holder> {
+        let members = if self.counts_disks() { &self.members[..] } else { &[] };
+        members.iter().map(|member| Holder { node: member.node, name: member.name.clone() }).collect()
     }
 
     pub(crate) fn lists(&self, participant: &Participant) -> bool {

@@ -23,6 +23,8 @@ pub(crate) struct Saved {
     /// Whether the disk names other members, and the node has met none since it loaded.
     pub(crate) is_unchecked: bool,
     pub(crate) is_forced: bool,
+    /// See [`Unloaded::has_other_keys`].
+    pub(crate) has_other_keys: bool,
     /// The store's mark at which a leaving node has passed on its disk: others have saved all its changes.
     pub(crate) passed_on_at: Option<u64>,
 }
@@ -76,6 +78,7 @@ impl Saved {
             members: self.record.members.clone(),
             writer: Some(node_checksum(&self.record.owner.node)),
             roster: self.record.lineage.roster_version(),
+            has_other_keys: self.has_other_keys,
         })
     }
 

@@ -28,6 +28,8 @@ pub struct DiskStatus {
     pub unchecked: Option<String>,
     /// The cause and the remedy, if exports stay refused for lack of members.
     pub export_blocked: Option<String>,
+    /// Whether the node has loaded the only disk that counted when it stopped.
+    pub is_last_disk: bool,
     /// Whether all members must keep the removals that have left the window.
     pub holds_expiry: bool,
 }

@@ -81,6 +81,8 @@ impl Disk {
     ) {
         let cause = match reason {
             Reason::Superseded => "they were outdated, and the cluster had all their changes".to_owned(),
+            Reason::Outdated => "they were outdated, and would have brought back removed values".to_owned(),
+            Reason::OtherKeys => "they are from a cluster with other memberlist.encryption_keys".to_owned(),
             Reason::CentralPrimary => "gossip is not the primary store".to_owned(),
             Reason::Foreign => format!(
                 "they are from a cluster with memberlist.cluster_label {:?} and kv.root {:?}",
@@ -89,7 +91,7 @@ impl Disk {
             ),
         };
         let moved = format!("were moved to {file}, because {cause}");
-        if reason == Reason::Foreign {
+        if reason.raises_doubt() {
             return self.raise(now, store, Cause::SetAside, &record.scope, &format!("they {moved}"));
         }
         let name = &record.scope.name;

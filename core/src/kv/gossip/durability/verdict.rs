@@ -1,7 +1,7 @@
 //! Decides what a starting node does with the keys of one scope on its disk.
 //!
-//! A disk is *outdated* if the cluster may have forgotten a removal that the disk missed. Age alone never sets a disk
-//! aside, because it may hold the only copy of a change.
+//! A disk is *outdated* if the cluster may have forgotten a removal that the disk missed. It is set aside if the fleet
+//! has every change that a majority confirmed. Otherwise the disk may be needed for those, and is merged.
 
 use super::lineage::Lineage;
 use super::record::{DurableMember, Owner, Record};
@@ -19,12 +19,24 @@ pub(crate) struct Evidence<'a> {
     pub(crate) peers: Vec<Witness<'a>>,
     /// The live durable members including this node, under their current ids and those on their disks.
     pub(crate) present: Vec<u32>,
-    /// Whether the node has left in order, and the disks that took over its changes are alive.
-    pub(crate) is_passed_on: bool,
+    /// Whether enough disks are alive of a roster that continues the disk's own.
+    pub(crate) is_fleet_whole: bool,
+    pub(crate) gossip_keys: GossipKeys,
     /// Whether a response is still expected.
     pub(crate) has_silent: bool,
     /// Whether an operator has ended the wait.
     pub(crate) is_forced: bool,
+}
+
+/// What the gossip keys under which a disk was written say about its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GossipKeys {
+    /// This cluster has used one of them, or the disk records none.
+    Known,
+    /// They are unknown here, but this cluster has no values. All its nodes may have restarted with a new key.
+    Unknown,
+    /// They are unknown to a cluster that has values.
+    Foreign,
 }
 
 /// A peer's copy.
@@ -49,8 +61,20 @@ pub(crate) enum Verdict {
 pub(crate) enum Reason {
     /// It is outdated, and the cluster has its changes.
     Superseded,
+    /// It is outdated, and may have the only copy of a change that no majority confirmed.
+    Outdated,
+    /// It has another cluster's label or root.
     Foreign,
+    /// It has another cluster's gossip keys.
+    OtherKeys,
     CentralPrimary,
+}
+
+impl Reason {
+    /// Returns `true` if an operator must check the keys that are set aside.
+    pub(crate) const fn raises_doubt(self) -> bool {
+        matches!(self, Self::Outdated | Self::Foreign | Self::OtherKeys)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,11 +91,9 @@ pub(crate) enum Wait {
 
 impl Evidence<'_> {
     pub(crate) fn judge(&self, record: &Record) -> Verdict {
-        let verdict = self.judge_unforced(record);
-        match verdict {
-            Verdict::Wait(_) if self.is_forced && self.is_foreign(record) => Verdict::Replace(Reason::Foreign),
-            Verdict::Wait(_) if self.is_forced => Verdict::Merge,
-            _ => verdict,
+        match self.judge_unforced(record) {
+            Verdict::Wait(_) if self.is_forced => self.foreign(record).map_or(Verdict::Merge, Verdict::Replace),
+            verdict => verdict,
         }
     }
 
@@ -83,15 +105,19 @@ impl Evidence<'_> {
         let unloaded = self.peers.iter().filter_map(|peer| peer.report.unloaded.as_ref());
         let kept_since = unloaded.clone().map(|disk| disk.kept_since).fold(self.lineage.kept_since, i64::max);
         let is_outdated = record.contact < kept_since;
-        let is_foreign = self.is_foreign(record);
+        let foreign = self.foreign(record);
+        let is_foreign = foreign.is_some();
         if self.has_source() && !is_outdated && !is_foreign {
             return Verdict::Merge;
         }
 
-        if is_outdated && (self.is_passed_on || record.is_covered_by(self.lineage)) {
+        if is_outdated && ((record.is_passed_on && self.is_fleet_whole) || record.is_covered_by(self.lineage)) {
             return Verdict::Replace(Reason::Superseded);
         }
-        if self.has_silent || unloaded.clone().any(|disk| disk.time.is_none()) {
+        // The disks that have this cluster's keys show whether it has values.
+        let awaits_own_disks =
+            self.gossip_keys == GossipKeys::Unknown && unloaded.clone().any(|disk| !disk.has_other_keys);
+        if self.has_silent || awaits_own_disks || unloaded.clone().any(|disk| disk.time.is_none()) {
             return Verdict::Wait(Wait::Peers);
         }
 
@@ -104,8 +130,8 @@ impl Evidence<'_> {
         if newer.is_some() && (is_outdated || is_foreign) {
             return Verdict::Wait(Wait::Peers);
         }
-        if is_foreign {
-            return Verdict::Replace(Reason::Foreign);
+        if let Some(reason) = foreign {
+            return Verdict::Replace(reason);
         }
         if is_outdated { self.judge_outdated(record) } else { Verdict::Merge }
     }
@@ -116,12 +142,22 @@ impl Evidence<'_> {
             return Verdict::Replace(Reason::Superseded);
         }
         let voucher = self.peers.iter().find(|peer| !peer.is_pulled && record.is_covered_by(&peer.report.lineage));
-        voucher.map_or(Verdict::Merge, |peer| Verdict::Wait(Wait::Pull(peer.name.clone())))
+        match voucher {
+            Some(peer) => Verdict::Wait(Wait::Pull(peer.name.clone())),
+            None if self.is_fleet_whole => Verdict::Replace(Reason::Outdated),
+            None => Verdict::Merge,
+        }
     }
 
-    /// A cluster that knows the disk has only changed its label.
-    fn is_foreign(&self, record: &Record) -> bool {
-        record.owner.is_foreign_to(self.owner) && !self.lineage.marks.contains_key(&record.id)
+    /// Returns the sign that the disk is another cluster's. A cluster that knows the disk has only changed a setting.
+    fn foreign(&self, record: &Record) -> Option<Reason> {
+        if self.lineage.marks.contains_key(&record.id) {
+            None
+        } else if record.owner.is_foreign_to(self.owner) {
+            Some(Reason::Foreign)
+        } else {
+            (self.gossip_keys == GossipKeys::Foreign).then_some(Reason::OtherKeys)
+        }
     }
 
     /// Returns the members to wait for, given the time and the members of the newest disk. One of them may have run

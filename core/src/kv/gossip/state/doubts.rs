@@ -19,6 +19,9 @@ const MAX_OPEN_BYTES: usize = 128 << 10;
 /// Maximum number of ended doubts remembered. One that is forgotten can return from an old disk.
 const MAX_ENDED: usize = 4096;
 
+/// The id of no doubt. It ends whenever an operator accepts a loss, so every release passes that time on.
+const LOSS_ACCEPTED: u64 = 0;
+
 /// The cluster's open and ended doubts, which every node saves and merges with those of its peers.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub struct DoubtRecord {
@@ -64,7 +67,7 @@ pub(crate) enum Cause {
     Unknown = 0,
     /// A node did not find its values again after a restart.
     Lost = 1,
-    /// A file was damaged, or came from another cluster.
+    /// A file was damaged, outdated, or came from another cluster.
     SetAside = 2,
     /// A disk was merged, although the cluster has forgotten removals that it missed.
     Outdated = 3,
@@ -147,6 +150,11 @@ impl DoubtRecord {
         self.open.is_empty() && self.ended.is_empty() && self.exported_at.is_none()
     }
 
+    /// Returns when an operator last accepted a loss, in Unix seconds.
+    pub(crate) fn loss_accepted(&self) -> Option<i64> {
+        self.ended.get(&LOSS_ACCEPTED).copied()
+    }
+
     /// Compares everything but the rosters.
     pub(crate) fn agrees_with(&self, other: &Self) -> bool {
         self.open.keys().eq(other.open.keys()) && self.ended == other.ended && self.exported_at == other.exported_at
@@ -182,6 +190,13 @@ impl Doubts {
         self.has_news |= !ended.is_empty();
         self.record.add_ended(ended.keys().map(|id| (*id, now.unix_secs())));
         ended.into_values().collect()
+    }
+
+    /// Ends all doubts on an operator's order, and returns them.
+    pub(crate) fn accept_loss(&mut self, now: Now) -> Vec<Doubt> {
+        self.has_news = true;
+        self.record.add_ended([(LOSS_ACCEPTED, now.unix_secs())].into_iter());
+        self.end(now, |_| true)
     }
 
     pub(crate) fn merge(&mut self, other: &DoubtRecord) {

@@ -39,6 +39,10 @@ pub struct Fleet {
     pub delete_horizons: BTreeSet<i64>,
     /// The checksums of the ids of the live members that hold values on a disk, including this node.
     pub durable_holders: BTreeSet<u32>,
+    /// The other live members whose disks work.
+    pub working_disks: BTreeSet<NodeName>,
+    /// Whether this node has a disk that works.
+    pub has_working_disk: bool,
     /// The checksums of the members that have left on purpose.
     pub former_holders: BTreeSet<u32>,
     /// Whether this node is an observer.

@@ -10,6 +10,8 @@ use super::Transfers;
 use crate::clock::Now;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::durability::confirm::Waiter;
+use crate::kv::gossip::durability::local_copy::LocalCopy;
+use crate::kv::gossip::durability::local_copy::disk::Cluster;
 use crate::kv::gossip::durability::{Disk, DiskStatus, Outcome, Running, Task, Work, hold_ends};
 use crate::kv::gossip::repair::outline::message::{Outline, Save, Step};
 use crate::kv::gossip::{Contents, GossipStore, Output};
@@ -171,6 +173,19 @@ impl Transfers {
         disk.waiters.push(waiter);
     }
 
+    /// Returns what the verdicts on the disk need to know about the cluster.
+    pub(super) fn cluster(&self, store: &GossipStore) -> Cluster {
+        let Some(disk) = self.disk.as_ref().filter(|_| self.copies().any(|copy| copy.saved.is_pending())) else {
+            return Cluster::default();
+        };
+        let mut of_peers = self.replicas.values().flat_map(|replica| replica.copies.values());
+        let used = self.copies().flat_map(|copy| &copy.lineage.gossip_keys);
+        Cluster {
+            has_values: store.contents.has_values() || of_peers.any(|copy| copy.summary.keys > 0),
+            gossip_keys: used.chain(&disk.gossip_keys).copied().collect(),
+        }
+    }
+
     /// Makes the store keep the removals on the old disks that peers have loaded. This needs no disk.
     pub(super) fn follow_loads(&self, now: Now, store: &GossipStore) {
         let node = self.disk.as_ref().map_or(self.name.as_str(), |disk| &disk.owner.node);
@@ -189,6 +204,8 @@ impl Transfers {
             status.unchecked = self.disk.as_ref().and_then(|_| self.shortfall());
         }
         self.replicas.values().for_each(|replica| replica.local.describe_disk(&mut status));
+        let is_loaded = self.copies().all(|copy| !copy.saved.is_pending());
+        status.is_last_disk = is_loaded && self.copies().filter_map(LocalCopy::was_only_disk).min() == Some(true);
         status
     }
 }

@@ -62,7 +62,7 @@ impl Transfers {
 
     /// Ends all known doubts. Returns a description of each.
     pub(super) fn accept_doubts(&mut self, now: Now, store: &GossipStore) -> Vec<String> {
-        let ended = store.contents.lock().doubts.end(now, |_| true);
+        let ended = store.contents.lock().doubts.accept_loss(now);
         if ended.iter().any(|doubt| doubt.cause() == Cause::Lost) {
             self.imported(now, store);
         }

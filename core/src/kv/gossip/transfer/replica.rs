@@ -5,10 +5,12 @@ mod disk;
 mod leave;
 mod lineage;
 mod repair;
+mod saving;
 
 use std::time::{Duration, Instant};
 
 use self::lineage::{Delivery, Polling};
+pub use self::saving::Saving;
 use super::failures::Failures;
 use super::message::Page;
 use super::pass::{Direction, Lineages, Pass, Position};

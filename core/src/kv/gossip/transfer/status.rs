@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use super::replica::{Expected, Replica, View};
+use super::replica::{Expected, Replica, Saving, View};
 use super::too_old::{self, without_pages};
 use crate::kv::gossip::durability::report::Standing;
+use crate::kv::gossip::durability::roster::{Holder, Roster};
 use crate::plural::count;
 
 /// How long catching up may make no progress before operations fail instead of waiting.
@@ -31,14 +32,20 @@ pub struct ScopeStatus {
     pub delays_leave: Option<String>,
     /// Whether the node is leaving, and the members that transfer pages need none of its broadcasts of the scope.
     pub is_shared: bool,
+    /// Whether a change would reach a disk.
+    pub saving: Saving,
+    /// The members of the roster, if it counts disks.
+    pub holders: Vec<Holder>,
 }
 
 impl Replica {
     pub(super) fn status(&self, view: View<'_>) -> ScopeStatus {
+        let holders = self.local.roster().map(Roster::holders).unwrap_or_default();
+        let disks = ScopeStatus { saving: self.saving(view), holders, ..ScopeStatus::default() };
         if self.local.standing != Standing::CatchingUp {
             let delays_leave = self.is_offloading.then(|| self.leave_risk(view));
             let incomplete = self.incompleteness(view);
-            return ScopeStatus { incomplete, delays_leave, is_shared: self.is_shared, ..ScopeStatus::default() };
+            return ScopeStatus { incomplete, delays_leave, is_shared: self.is_shared, ..disks };
         }
         let is_stalled = self.too_old.awaited.is_some()
             || self.too_large.is_some()
@@ -54,7 +61,7 @@ impl Replica {
                 || self.expected.is_some(),
             is_far_behind: is_stalled || view.now.mono >= self.local.created + BRIEF_WAIT,
             stalled: is_stalled.then(|| self.stall(view)),
-            ..ScopeStatus::default()
+            ..disks
         }
     }
 

@@ -43,6 +43,11 @@ fn leave(fleet: &mut Fleet, at: usize) {
     fleet.until(|fleet| fleet.status(at).delays_leave.is_none());
 }
 
+/// Returns the status of a complete copy. These members have no disks.
+fn caught_up() -> ScopeStatus {
+    ScopeStatus { saving: Saving::NoDisk, ..ScopeStatus::default() }
+}
+
 #[test]
 fn rolling_restarts_with_failing_streams_lose_no_key() {
     for seed in seeds(0..20) {
@@ -58,7 +63,7 @@ fn rolling_restarts_with_failing_streams_lose_no_key() {
 
             fleet.catch_up(member);
             assert_eq!(fleet.keys(member).len(), KEYS, "seed {seed}");
-            assert_eq!(fleet.status(member), ScopeStatus::default(), "seed {seed}");
+            assert_eq!(fleet.status(member), caught_up(), "seed {seed}");
         }
     }
 }
@@ -122,7 +127,7 @@ fn a_source_that_stops_responding_stalls_the_catch_up_until_it_is_skipped() {
     let stalled = &mut fleet.members[member];
     stalled.transfers.skip(fleet.now, &stalled.store);
     fleet.pass(SECOND);
-    assert_eq!(fleet.status(member), ScopeStatus::default());
+    assert_eq!(fleet.status(member), caught_up());
 }
 
 #[test]
@@ -136,7 +141,7 @@ fn the_loss_of_the_only_source_is_reported_until_its_keys_arrive() {
     assert!(fleet.status(member).incomplete.unwrap().contains("n0 had 100 keys"));
 
     fleet.set_live(0, true);
-    fleet.until(|fleet| fleet.status(member) == ScopeStatus::default());
+    fleet.until(|fleet| fleet.status(member) == caught_up());
     assert_eq!(fleet.keys(member).len(), 2 * KEYS);
 }
 
@@ -153,7 +158,7 @@ fn members_without_a_source_merge_their_copies_and_name_an_unreachable_member() 
     assert!(fleet.status(0).incomplete.unwrap().contains("requests to n2 fail"));
 
     fleet.members[2].firewalled = false;
-    fleet.until(|fleet| fleet.status(0) == ScopeStatus::default());
+    fleet.until(|fleet| fleet.status(0) == caught_up());
     assert_eq!(fleet.keys(0).len(), 30);
 }
 
@@ -198,7 +203,7 @@ fn limits_below_those_of_the_source_stall_the_catch_up_at_once() {
     fleet.pass(5 * SECOND);
     assert!(fleet.status(few_keys).stalled.unwrap().contains("memberlist.max_keys (99)"));
     assert!(fleet.status(few_bytes).stalled.unwrap().contains("memberlist.max_bytes (1000 bytes)"));
-    assert_eq!(fleet.status(exact), ScopeStatus::default());
+    assert_eq!(fleet.status(exact), caught_up());
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::kv::gossip::durability::peer_copy::{PeerCopies, by_name};
 use crate::kv::gossip::durability::record::{DurableMember, Limits, Record};
 use crate::kv::gossip::durability::report::Standing;
 use crate::kv::gossip::durability::saved::{Loading, Phase, RejectedRow, Saved};
-use crate::kv::gossip::durability::verdict::{Evidence, Reason, Verdict, Wait, Witness};
+use crate::kv::gossip::durability::verdict::{Evidence, GossipKeys, Reason, Verdict, Wait, Witness};
 use crate::kv::gossip::durability::{Disk, DiskStatus, Primary, Replaced, Selection};
 use crate::kv::gossip::state::doubts::Cause;
 use crate::kv::gossip::state::peers::Peer;
@@ -32,6 +32,15 @@ pub(crate) struct DiskView<'a> {
     pub(crate) is_given_up: &'a dyn Fn(&NodeName) -> bool,
     /// Whether keys are being pulled from a peer. The verdict waits for them.
     pub(crate) is_pulling: bool,
+    pub(crate) cluster: &'a Cluster,
+}
+
+/// What the node knows about its cluster from all scopes.
+#[derive(Debug, Default)]
+pub(crate) struct Cluster {
+    pub(crate) has_values: bool,
+    /// The fingerprints of the gossip keys that it has used.
+    pub(crate) gossip_keys: Vec<u64>,
 }
 
 /// A change of phase that affects catching up.
@@ -80,9 +89,12 @@ impl LocalCopy {
     }
 
     fn apply_verdict(&mut self, view: DiskView<'_>, disk: &mut Disk) -> Option<DiskChange> {
+        let recorded = &self.saved.record.lineage.gossip_keys;
+        let is_known = |key: &u64| view.cluster.gossip_keys.contains(key);
+        self.saved.has_other_keys = !recorded.is_empty() && !recorded.iter().any(is_known);
         if !self.saved.record.has_keys {
             // The record still says which removals were forgotten.
-            if self.saved.record.owner.is_foreign_to(&disk.owner) {
+            if self.saved.has_other_keys || self.saved.record.owner.is_foreign_to(&disk.owner) {
                 self.begin_new(view.now, view.store, disk);
                 return None;
             }
@@ -123,14 +135,21 @@ impl LocalCopy {
         let members = view.store.peers.iter().filter_map(|peer| peer.durable).chain([disk.node]);
         let of_peers = view.copies.values().filter_map(|copy| copy.report.unloaded.as_ref()?.writer);
         let writers = of_peers.chain([node_checksum(&self.saved.record.owner.node)]);
+        let gossip_keys = match self.saved.has_other_keys {
+            false => GossipKeys::Known,
+            true if view.cluster.has_values => GossipKeys::Foreign,
+            true => GossipKeys::Unknown,
+        };
         Evidence {
             window_start: if config.removal_window.is_zero() { 0 } else { config.window_start(view.now) },
             owner: &disk.owner,
             lineage,
             peers: peers.collect(),
             present: members.chain(writers).collect(),
-            is_passed_on: self.is_passed_on(&view.store.peers, view.copies),
-            has_silent: view.store.peers.iter().any(is_silent),
+            is_fleet_whole: self.is_fleet_whole(&view.store.peers, view.copies),
+            gossip_keys,
+            // Once the disk is loaded, its keys go to whichever cluster the seeds belong to.
+            has_silent: view.store.peers.iter().any(is_silent) || (self.saved.has_other_keys && disk.awaits_seeds),
             is_forced: self.saved.is_forced,
         }
     }
@@ -221,7 +240,7 @@ impl LocalCopy {
 
     fn replace(&mut self, view: DiskView<'_>, disk: &mut Disk, reason: Reason) {
         let record = std::mem::take(&mut self.saved.record);
-        let is_kept = record.has_keys && (record.was_primary || reason == Reason::Foreign);
+        let is_kept = record.has_keys && (record.was_primary || reason.raises_doubt());
         let file = is_kept.then(|| format!("values-{}-{:08x}.redb", record.time, disk.new_id() as u32));
         if let Some(file) = &file {
             disk.report_set_aside(view.now, view.store, &record, file, reason);
@@ -260,6 +279,7 @@ impl LocalCopy {
     pub(crate) fn record(&mut self, now: Now, store: &GossipStore, disk: &Disk) -> Record {
         // The first keys of a scope can reach the disk before the next step.
         self.note_founders(now, store, &store.peers, &disk.owner.node.as_str().into(), Some(disk));
+        self.lineage.add_gossip_keys(&disk.gossip_keys);
         let roster = self.roster_to_save().cloned();
         self.saved.record.lineage = Lineage { roster, ..self.current_lineage(now, store) };
         let record = &mut self.saved.record;

@@ -151,10 +151,15 @@ impl LocalCopy {
         was_last && is_covered && is_newcomer
     }
 
-    /// Returns `true` if the unloaded disk was passed on, and enough of the disks that have its changes are alive.
-    pub(super) fn is_passed_on(&self, peers: &[Peer], copies: &PeerCopies) -> bool {
-        let record = &self.saved.record;
-        let Some(own) = record.lineage.valid_roster().filter(|_| record.is_passed_on) else { return false };
+    /// Returns whether the roster on the loaded disk named only that disk, or `None` if no roster was loaded.
+    pub(crate) fn was_only_disk(&self) -> Option<bool> {
+        let record = self.saved.loaded.as_ref()?;
+        Some(record.lineage.valid_roster()?.is_only(record.disk_id()))
+    }
+
+    /// Returns `true` if enough disks are alive of a roster that continues the one on the unloaded disk.
+    pub(super) fn is_fleet_whole(&self, peers: &[Peer], copies: &PeerCopies) -> bool {
+        let Some(own) = self.saved.record.lineage.valid_roster() else { return false };
         let of_peers = copies.values().filter_map(|copy| copy.report.lineage.valid_roster());
         let latest = of_peers.fold(own, |one, other| if other.version > one.version { other } else { one });
 

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use crate::kv::gossip::durability::lineage::{Lineage, Load};
 use crate::kv::gossip::durability::record::{DurableMember, Owner, Record};
 use crate::kv::gossip::durability::report::{Report, Unloaded};
-use crate::kv::gossip::durability::verdict::{Evidence, Verdict, Wait, Witness};
+use crate::kv::gossip::durability::verdict::{Evidence, GossipKeys, Verdict, Wait, Witness};
 use crate::wire::NodeName;
 
 pub(super) const NODES: usize = 3;
@@ -350,7 +350,8 @@ impl Fleet {
         };
         let counts = |peer: &usize| self.follows(Rule::CountEmptyMembers) || self.nodes[*peer].disk.keys.has_others;
         let evidence = Evidence {
-            is_passed_on: false,
+            is_fleet_whole: false,
+            gossip_keys: GossipKeys::Known,
             window_start: if self.follows(Rule::WaitForMembers) { self.now - WINDOW } else { 0 },
             owner: &Owner::default(),
             lineage: &self.nodes[at].lineage,

@@ -8,7 +8,7 @@ use super::{MAX_ATTEMPTS, Needs, Replica, View};
 use crate::clock::Now;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::Disk;
-use crate::kv::gossip::durability::local_copy::disk::{DiskChange, DiskView};
+use crate::kv::gossip::durability::local_copy::disk::{Cluster, DiskChange, DiskView};
 use crate::kv::gossip::durability::report::Standing;
 use crate::kv::gossip::durability::saved::Phase;
 use crate::kv::gossip::durability::verdict::Wait;
@@ -36,13 +36,14 @@ impl Replica {
         }
     }
 
-    pub(crate) fn judge_disk(&mut self, view: View<'_>, disk: &mut Disk) {
+    pub(crate) fn judge_disk(&mut self, view: View<'_>, cluster: &Cluster, disk: &mut Disk) {
         let disk_view = DiskView {
             now: view.now,
             store: view.store,
             copies: &self.copies,
             is_given_up: &|peer| view.failed_attempts(peer) >= MAX_ATTEMPTS,
             is_pulling: self.pass.is_some(),
+            cluster,
         };
         let change = self.local.judge_disk(disk_view, disk);
         self.follow_disk(view.now.mono, change);

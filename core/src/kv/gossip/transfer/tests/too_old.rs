@@ -45,7 +45,7 @@ fn a_node_waits_until_the_member_announces_pages_and_then_gets_its_keys() {
     for member in members {
         fleet.catch_up(member);
         assert_eq!(fleet.keys(member).len(), KEYS);
-        assert_eq!(fleet.status(member), ScopeStatus::default());
+        assert_eq!(fleet.status(member), caught_up());
     }
 }
 
@@ -57,7 +57,7 @@ fn a_node_pulls_from_a_source_but_waits_until_the_member_has_stopped() {
 
     fleet.set_live(0, false);
     fleet.pass(SECOND);
-    assert_eq!(fleet.status(member), ScopeStatus::default());
+    assert_eq!(fleet.status(member), caught_up());
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_node_that_started_alone_waits_when_it_meets_the_member_until_the_wait_is_sk
     let waiting = &mut fleet.members[member];
     waiting.transfers.skip(fleet.now, &waiting.store);
     fleet.pass(60 * SECOND);
-    assert_eq!(fleet.status(member), ScopeStatus::default());
+    assert_eq!(fleet.status(member), caught_up());
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_node_that_has_caught_up_stays_ready_and_names_the_member_while_it_is_alive(
 
     fleet.set_live(0, false);
     fleet.pass(TICK);
-    assert_eq!(fleet.status(1), ScopeStatus::default());
+    assert_eq!(fleet.status(1), caught_up());
 }
 
 #[test]
