@@ -179,9 +179,11 @@ impl Transfers {
             return Cluster::default();
         };
         let mut of_peers = self.replicas.values().flat_map(|replica| replica.copies.values());
+        // Values can arrive from a disk that was just loaded, ahead of the summary that shows its gossip keys.
+        let has_own = store.contents.has_values() && of_peers.clone().all(|copy| copy.report.unloaded.is_none());
         let used = self.copies().flat_map(|copy| &copy.lineage.gossip_keys);
         Cluster {
-            has_values: store.contents.has_values() || of_peers.any(|copy| copy.summary.keys > 0),
+            has_values: has_own || of_peers.any(|copy| copy.summary.keys > 0),
             gossip_keys: used.chain(&disk.gossip_keys).copied().collect(),
         }
     }
