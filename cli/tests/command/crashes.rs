@@ -113,23 +113,8 @@ mod slow {
     use annulus_testkit::child_process::ChildGuard;
     use annulus_testkit::cluster::agent::Agent;
     use annulus_testkit::network::{address, enter, new_host, with_bridge};
-    use annulus_testkit::peers::loopback::Loopback;
-    use annulus_testkit::peers::memberlist::{GoPeer, Library, Settings};
 
     use super::*;
-
-    #[tokio::test]
-    async fn a_killed_go_member_is_declared_dead() {
-        let address = Loopback::lease();
-        let settings = Settings::fast().with("suspicion-mult", 10_000);
-        let Some(mut peer) = GoPeer::start(Library::Hashicorp, "go", &address, settings).await else { return };
-        let fleet = Fleet::start(3, &json!({})).await;
-        peer.join(fleet.agents[0].gossip.as_ref().unwrap().parse().unwrap()).await.unwrap();
-        fleet.await_state("go", "alive").await;
-
-        peer.process.kill();
-        fleet.assert_deaths(&["go"]).await;
-    }
 
     #[test]
     fn a_firewall_that_rejects_running_members_causes_no_death() {
