@@ -95,28 +95,11 @@ struct Lock {
 }
 
 impl Lock {
-    fn of_data_dir(config: &Config) -> Self {
-        let path = Path::new(&config.node.data_dir).join(".lock");
-        Self { setting: "node.data_dir".to_owned(), path, creates_directory: true }
-    }
-
-    fn open(&self) -> std::io::Result<File> {
-        if let Some(directory) = self.path.parent().filter(|_| self.creates_directory) {
-            std::fs::create_dir_all(directory)?;
-        }
-        OpenOptions::new().create(true).truncate(false).write(true).open(&self.path)
-    }
-
     fn take(&self, attempts: u32) -> Result<File, TryLockError> {
-        let file = self.open().map_err(TryLockError::Error)?;
-        for _ in 1..attempts {
-            match file.try_lock() {
-                Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
-                Err(error) => return Err(error),
-                Ok(()) => return Ok(file),
-            }
+        if let Some(directory) = self.path.parent().filter(|_| self.creates_directory) {
+            std::fs::create_dir_all(directory).map_err(TryLockError::Error)?;
         }
-        file.try_lock().map(|()| file)
+        lock_file(&self.path, attempts)
     }
 
     /// Returns the text that follows the setting's name if another node holds the lock.
@@ -143,16 +126,21 @@ fn check_disk(config: &Config) -> Result<(), ConfigProblem> {
     if !config.has_disk() || File::open(directory.join(VALUES_FILE)).is_ok() {
         return Ok(());
     }
-    let lock = Lock::of_data_dir(config);
-    let Err(error) = lock.open() else { return Ok(()) };
-    let reason = format!("cannot write to {}: {error}. Check its owner and its permissions", directory.display());
-    Err(ConfigProblem { key: lock.setting, reason })
+
+    let probe = directory.join(".probe");
+    let created = std::fs::create_dir_all(directory).and_then(|()| File::create(&probe));
+    let _ = std::fs::remove_file(probe);
+    created.map(drop).map_err(|error| ConfigProblem {
+        key: "node.data_dir".to_owned(),
+        reason: format!("cannot write to {}: {error}. Check its owner and its permissions", directory.display()),
+    })
 }
 
 fn configured_locks(config: &Config) -> Vec<Lock> {
     let mut locks = Vec::new();
     if !config.node.data_dir.is_empty() {
-        locks.push(Lock::of_data_dir(config));
+        let path = Path::new(&config.node.data_dir).join(".lock");
+        locks.push(Lock { setting: "node.data_dir".to_owned(), path, creates_directory: true });
     }
     for (index, ring) in config.rings.iter().enumerate().filter(|(_, ring)| ring.join) {
         if !ring.tokens_file_path.is_empty() {
@@ -161,6 +149,18 @@ fn configured_locks(config: &Config) -> Vec<Lock> {
         }
     }
     locks
+}
+
+fn lock_file(path: &Path, attempts: u32) -> Result<File, TryLockError> {
+    let file = OpenOptions::new().create(true).truncate(false).write(true).open(path).map_err(TryLockError::Error)?;
+    for _ in 1..attempts {
+        match file.try_lock() {
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
+            Err(error) => return Err(error),
+            Ok(()) => return Ok(file),
+        }
+    }
+    file.try_lock().map(|()| file)
 }
 
 #[cfg(test)]
