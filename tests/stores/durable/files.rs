@@ -49,6 +49,21 @@ fn the_disk_of_another_cluster_is_set_aside_in_a_private_file() {
 }
 
 #[test]
+fn a_fleet_without_a_label_sets_aside_a_disk_that_its_node_wrote_under_one() {
+    let mut other = Fleet::with(1, |_, config| config.memberlist.cluster_label = "wrong".to_owned());
+    other.add(0, "foreign", "entry");
+    other.cluster.leave(0);
+
+    let mut fleet = Fleet::new(2);
+    fleet.fill();
+    fleet.kill(&[0]);
+    fs::copy(other.file(0), fleet.file(0)).unwrap();
+    fleet.start(&[0]);
+    fleet.assert_entries(FILLED);
+    fleet.assert_finding("disk_set_aside", "wrong");
+}
+
+#[test]
 fn a_label_rollout_makes_no_disk_foreign_even_if_its_node_missed_it() {
     let mut fleet = Fleet::with(2, |_, config| config.memberlist.cluster_label = "old".to_owned());
     fleet.fill();

@@ -121,8 +121,14 @@ impl Owner {
     pub(crate) fn is_foreign_to(&self, other: &Self) -> bool {
         let is_same_node = self.node == other.node;
         let differ = |one: &[u8], other: &[u8]| one != other && !(is_same_node && (one.is_empty() || other.is_empty()));
+        differ(self.root.as_bytes(), other.root.as_bytes())
+            || (differ(&self.label, &other.label) && self.has_other_label(other))
+    }
+
+    /// Returns `true` if neither accepts the label of the other.
+    pub(crate) fn has_other_label(&self, other: &Self) -> bool {
         let is_rollout = self.accepted_labels.contains(&other.label) || other.accepted_labels.contains(&self.label);
-        differ(self.root.as_bytes(), other.root.as_bytes()) || (differ(&self.label, &other.label) && !is_rollout)
+        self.label != other.label && !is_rollout
     }
 }
 

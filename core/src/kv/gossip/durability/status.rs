@@ -73,6 +73,11 @@ impl Saved {
     /// Returns the cause of a stall, if it is this node's disk.
     pub(crate) fn stall(&self, now: Now) -> Option<String> {
         match &self.phase {
+            Phase::Waiting(Wait::Peers) if self.has_other_keys => Some(
+                "its disk was written with other memberlist.encryption_keys, and no member has confirmed that it belongs \
+                 to this cluster. Check the keys and the seeds"
+                    .to_owned(),
+            ),
             Phase::Off | Phase::Writing | Phase::Waiting(Wait::Pull(_) | Wait::Peers) => None,
             Phase::Unopened | Phase::Loading(_) => {
                 Some("it cannot read its disk. See the problem disk_failed".to_owned())

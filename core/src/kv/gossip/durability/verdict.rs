@@ -151,9 +151,11 @@ impl Evidence<'_> {
 
     /// Returns the sign that the disk is another cluster's. A cluster that knows the disk has only changed a setting.
     fn foreign(&self, record: &Record) -> Option<Reason> {
+        // A fleet that has only gained or lost its label would know the disk.
+        let is_stranger = self.has_source() && record.owner.has_other_label(self.owner);
         if self.lineage.marks.contains_key(&record.id) {
             None
-        } else if record.owner.is_foreign_to(self.owner) {
+        } else if is_stranger || record.owner.is_foreign_to(self.owner) {
             Some(Reason::Foreign)
         } else {
             (self.gossip_keys == GossipKeys::Foreign).then_some(Reason::OtherKeys)
