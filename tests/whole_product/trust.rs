@@ -138,10 +138,10 @@ fn most_nodes_are_lost(fleet: &mut Fleet) {
     fleet.cluster.advance(60 * SECOND);
     assert_eq!(fleet.confirmations(survivors[0], Concern::Majority), 0);
 
-    fleet.accept_loss(survivors[1]);
-    for node in survivors {
-        assert_eq!(fleet.confirmations(node, Concern::Majority), 2, "node {node}");
-    }
+    fleet.cluster.run(fleet.cluster.node(survivors[1]).skip_catch_up());
+    assert_eq!(fleet.confirmations(survivors[1], Concern::Majority), 2);
+    fleet.cluster.advance(SECOND);
+    assert_eq!(fleet.confirmations(survivors[0], Concern::Majority), 2);
     lost.iter().for_each(|node| fleet.empty_volume(*node));
     fleet.start(&lost);
 }

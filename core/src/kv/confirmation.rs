@@ -128,7 +128,7 @@ impl Unconfirmed {
         };
         let remedy = match self.concern {
             Concern::Majority | Concern::MajorityOfZones if !self.silent.is_empty() => {
-                ". If those members are gone for good, start replacements or restart this node"
+                ". If those members are gone for good, run `annulus kv accept-loss`"
             }
             _ => "",
         };

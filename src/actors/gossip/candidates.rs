@@ -44,7 +44,7 @@ pub(crate) struct Candidates {
 }
 
 impl Candidates {
-    pub(crate) fn new(local: &str, members: &Members, rings: &[Arc<Snapshot>]) -> Self {
+    pub(crate) fn new(local: &str, members: &Members, missing: Arc<Missing>, rings: &[Arc<Snapshot>]) -> Self {
         let mut zones = BTreeMap::new();
         let mut zone_of = |name: &NodeName| {
             let zone = rings.iter().find_map(|ring| Some(ring.instance(name.as_str())?.zone.to_string()));
@@ -60,7 +60,7 @@ impl Candidates {
                 is_suspect: member.state != MemberState::Alive,
             });
         }
-        for name in &members.missing.names {
+        for name in &missing.names {
             zone_of(name);
         }
 
@@ -69,22 +69,16 @@ impl Candidates {
         disks.cold_sort_by_key(|at| (all[*at].is_suspect, all[*at].name.as_str() < local));
 
         let rings = rings.iter().map(Arc::downgrade).collect();
-        let mut candidates = Self {
-            members: members.list.clone(),
-            rings,
-            all,
-            missing: members.missing.clone(),
-            zones: zones.len(),
-            disks: Vec::new(),
-        };
+        let mut candidates =
+            Self { members: members.list.clone(), rings, all, missing, zones: zones.len(), disks: Vec::new() };
         candidates.disks = candidates.interleaved(disks);
         candidates
     }
 
     /// Returns `true` if the candidates were computed from these snapshots.
-    pub(crate) fn are_of(&self, members: &Members, rings: &[Arc<Snapshot>]) -> bool {
+    pub(crate) fn are_of(&self, members: &Members, missing: &Arc<Missing>, rings: &[Arc<Snapshot>]) -> bool {
         Arc::ptr_eq(&self.members, &members.list)
-            && Arc::ptr_eq(&self.missing, &members.missing)
+            && Arc::ptr_eq(&self.missing, missing)
             && self.rings.iter().map(Weak::as_ptr).eq(rings.iter().map(Arc::as_ptr))
     }
 

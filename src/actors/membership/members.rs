@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use annulus_core::cold::ColdSort as _;
 use annulus_core::ring::health::membership::{MemberStatus, MemberVerdict};
-use annulus_core::swim::{Detour, ForeignLabels, HeardLabels, MAX_ZONES, Member, Missing, NodeRole, QueuedUpdates};
+use annulus_core::swim::{Detour, ForeignLabels, HeardLabels, MAX_ZONES, Member, NodeRole, QueuedUpdates};
 use annulus_core::wire::Label;
 use annulus_core::wire::message::{MemberState, NodeName};
 use serde::{Deserialize, Serialize};
@@ -32,8 +32,6 @@ pub struct Members {
     pub(crate) replaced: BTreeSet<NodeName>,
     /// The dead members whose kernel has shown that their process has ended.
     pub(crate) crashed: BTreeSet<NodeName>,
-    /// The failed members that still count towards a majority.
-    pub(crate) missing: Arc<Missing>,
     /// The local health score of Lifeguard, an extension of SWIM. 0 is healthy; a higher score means that this node
     /// itself is slow.
     pub health_score: u32,

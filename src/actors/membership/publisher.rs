@@ -103,7 +103,6 @@ impl Publisher {
             || shown.probes_indirect_only != swim.stats().probes_saved_by_helpers
             || shown.zone_choices != swim.stats().zone_choices
             || !Arc::ptr_eq(&shown.detours, swim.detours())
-            || !Arc::ptr_eq(&shown.missing, self.shared.census.lock().missing())
             || (self.labels.0 != swim.label_changes() && now.saturating_duration_since(self.labels.1) >= LABELS_PERIOD)
     }
 
@@ -143,7 +142,6 @@ impl Publisher {
             list: Arc::clone(&self.list),
             replaced: swim.replaced(),
             crashed: swim.crashed(),
-            missing: Arc::clone(self.shared.census.lock().missing()),
             health_score: swim.health_score(),
             queued_broadcasts: swim.queued_broadcasts(),
             queued_updates: swim.queued_updates(),

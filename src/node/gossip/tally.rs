@@ -111,9 +111,12 @@ impl Node {
     pub(super) fn candidates(&self, gossip: &GossipShared) -> Arc<Candidates> {
         let rings: Vec<_> = self.system.rings.iter().map(|ring| ring.shared.snapshot.load_full()).collect();
         let members = self.members();
+        // The census changes before the member list, so a member that has just failed is in at least one of them.
+        let missing = self.system.gossip.as_ref().map(|stack| stack.shared.census.lock().missing().clone());
+        let missing = missing.unwrap_or_default();
         let mut candidates = gossip.candidates.lock();
-        if !candidates.are_of(&members, &rings) {
-            *candidates = Arc::new(Candidates::new(self.gossip_name(), &members, &rings));
+        if !candidates.are_of(&members, &missing, &rings) {
+            *candidates = Arc::new(Candidates::new(self.gossip_name(), &members, missing, &rings));
         }
         candidates.clone()
     }
