@@ -234,7 +234,7 @@ mod slow {
             };
             let mut cluster = Cluster::builder(5).configure(configure).start();
             wait_for_health(&cluster, Health::Healthy, &[]);
-            killed.clone().for_each(|number| cluster.kill(number));
+            killed.clone().for_each(|number| cluster.kill_host(number));
             let node = cluster.node(0);
             let live = || node.members().list.iter().filter(|member| member.is_live()).count();
             cluster.until("gossip has declared the deaths", || live() == 5 - killed.len());
