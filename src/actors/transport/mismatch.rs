@@ -47,6 +47,11 @@ pub(super) async fn check(
         Ok(_) => return None,
         Err(error) => error.kind,
     };
+    // A member has this node's transport. A proxy in front of it also closes connections, and the ping would make that
+    // member report this node.
+    if shared.members.load().list.iter().any(|member| member.socket_addr() == Some(peer)) {
+        return None;
+    }
     let deadline = deadline.min(Instant::now() + CHECK_TIMEOUT);
     let check = async {
         match (shared.plaintext?, kind) {
