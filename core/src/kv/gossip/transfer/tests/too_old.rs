@@ -1,8 +1,8 @@
 //! Nodes beside a member without pages, which is always `n0`.
 
+use super::caught_up;
 use super::fleet::{Fleet, PREFIX, TICK};
 use super::{KEYS, SECOND, export_beside, sources};
-use crate::kv::gossip::transfer::ScopeStatus;
 
 /// Returns a fleet of `count` members with all keys, of which the first has no pages.
 fn with_too_old(count: usize) -> Fleet {
