@@ -236,7 +236,8 @@ impl Simulation {
             let at = begin + millis(self.rng.random_range(0..20_000));
             self.plan(at, move |moves| moves.input(n, Input::RuntimeLoaded(to(primary))));
         }
-        self.run_until(begin + secs(25));
+        // Gates can hold a flip. It must end before the next outage, during which it would carry over every known key.
+        self.run_until(begin + secs(90));
     }
 
     /// Returns the violations: deleted keys that reappeared, and keys that are missing from a store.

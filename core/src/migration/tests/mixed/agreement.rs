@@ -24,9 +24,12 @@ fn agreement(seed: u64, tally: &mut Stats) -> Result<(), String> {
         fleet.add(Spec::instance(kind));
     }
     fleet.run(secs(5));
-    // The last step either rolls back or turns the mirror off.
-    let last = if fleet.rng.random_bool(0.5) { (Side::A, true) } else { (Side::B, false) };
-    let result = [(Side::A, false), (Side::A, true), (Side::B, true), last].into_iter().try_for_each(|step| {
+    let may_seal = !fleet.rng.random_bool(0.5);
+    let steps = [(Side::A, false), (Side::A, true), (Side::B, true), (Side::B, false)];
+    let result = steps.into_iter().try_for_each(|step| {
+        // The operator rolls back instead of the seal if gates hold the flip, and in half of the other runs.
+        let is_held = fleet.running().any(|(_, process)| process.wired.is_some() && process.primary == Side::A);
+        let step = if step == (Side::B, false) && (is_held || !may_seal) { (Side::A, true) } else { step };
         let delay = fleet.delay(0..BEGINS_WITHIN);
         let skew = fleet.choose(&[10, 2000, 15_000]).unwrap();
         fleet.plan(delay, move |fleet| fleet.set_file(step.0, step.1, skew));
@@ -69,5 +72,5 @@ fn compare(fleet: &mut Fleet) -> Result<(), String> {
 #[test]
 fn wired_nodes_agree_with_plain_readers_of_their_primary() {
     let tally = check("agreement", 20, agreement);
-    assert_total!(tally.count("comparisons") > 0 && tally.flips >= 10, "{} runs flipped", tally.flips);
+    assert_total!(tally.count("comparisons") > 0 && tally.flips >= 5, "{} runs flipped", tally.flips);
 }

@@ -1,8 +1,7 @@
 //! Nodes beside a member without pages, which is always `n0`.
 
-use super::caught_up;
 use super::fleet::{Fleet, PREFIX, TICK};
-use super::{KEYS, SECOND, export_beside, sources};
+use super::{KEYS, SECOND, caught_up, export_beside, sources};
 
 /// Returns a fleet of `count` members with all keys, of which the first has no pages.
 fn with_too_old(count: usize) -> Fleet {
