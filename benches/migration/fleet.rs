@@ -13,7 +13,7 @@ use annulus::{Config, Node, Operation, RingHandle};
 use annulus_core::kv::CasAction;
 use annulus_core::ring::Instance;
 use annulus_testkit::cluster::runtime_file::{FLIPPED, MIRROR};
-use annulus_testkit::measure::fleet::{Commands, WAIT_TIMEOUT, live_count, migrate_from_consul, node_config, seed};
+use annulus_testkit::measure::fleet::{Commands, live_count, migrate_from_consul, node_config, seed};
 use anyhow::{Context, Result, bail, ensure};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -24,6 +24,9 @@ use crate::{FleetOptions, RELOAD};
 
 const RING: &str = "bench";
 const KEY: &str = "collectors/ring";
+
+/// The gates wait for two mirrored heartbeats of each placeholder, after the last copy of the ring.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Runs the fleet until the standard input ends.
 pub(crate) fn main(options: &FleetOptions) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Compares a flip under load and the cost of mirroring with dskit: N nodes in one process, and a real Consul.
 //!
 //! ```sh
-//! cargo bench --bench migration                   # 100 instances: three minutes
+//! cargo bench --bench migration                   # 100 instances: four minutes
 //! cargo bench --bench migration -- --sizes 300    # more writes than dskit sustains on two cores
 //! ```
 //!
