@@ -22,7 +22,7 @@ use crate::actors::system::System;
 pub(super) enum Access {
     Read,
     Write,
-    /// Needs only a disk that has failed, so that a fleet with full disks can shed keys.
+    /// Allowed even if all disks have failed, so that a fleet with full disks can free space.
     Delete,
 }
 

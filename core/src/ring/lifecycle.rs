@@ -171,6 +171,7 @@ pub struct LifecycleDurable {
     own: Instance,
     /// The tokens last emitted in [`Output::SaveTokens`], or read from the file.
     saved: Arc<[u32]>,
+    /// The other instances with the saved tokens, once they are known.
     holders: Option<Holders>,
     next_id: u64,
     /// A wall-clock time that never goes back.

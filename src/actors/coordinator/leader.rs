@@ -103,8 +103,8 @@ async fn compare(shared: &GuideShared, id: &EpochId) -> Option<ParityResult> {
 }
 
 /// Writes a decision to the first server and to gossip, or only to gossip while that server is unreachable. If a
-/// flip or rollback leaves that server and the write fails in any way, the other store takes its place. Once
-/// that server has been late, such a step no longer waits for it.
+/// flip or rollback leaves that server and the write fails in any way, the other store takes its place. If the
+/// server's last response was late, such a step does not wait for it.
 async fn issue(shared: &Arc<GuideShared>, proposal: Proposal) -> Result<Chain, String> {
     let now = shared.env.now();
     let abandoned = proposal.abandoned_store();

@@ -155,10 +155,10 @@ problem_codes! {
         remedy: "Set `memberlist.advertise_addr` on that member, or bind a reachable address.",
     }
     Alone = "alone" {
-        explanation: "The node knows no other member, or only ones that most seeds reject too, so it forms a \
-            separate cluster and ring. This is normal for the first node until the second joins. A node without seeds \
-            has this problem only during a migration, if its ring has other live instances. Otherwise it \
-            shows the notice `no_seeds`.",
+        explanation: "The node knows no other member, or most seeds reject it and the members that it knows. It \
+            therefore forms a separate cluster and ring. This is normal for the first node until the second joins. A \
+            node without seeds has this problem only during a migration, if its ring has other live instances. \
+            Otherwise it shows the notice `no_seeds`.",
         remedy: "The message gives each seed's error. Check `memberlist.join_members`, transports, cluster labels, \
             encryption keys, DNS and firewalls.",
         not_ready: "depending on `memberlist.ready_without_seeds`",
@@ -239,14 +239,13 @@ problem_codes! {
     }
     DiskOutdated = "disk_outdated" {
         explanation: "The node in the subject merged an [outdated disk](durability.md#what-a-starting-node-does), \
-            because too few other disks were present to do without it. Removed keys and entries may have returned.",
+            because the fleet may have lacked some of its changes. Removed keys and entries may have returned.",
         remedy: "Check the values and remove them again. Then [end the doubt](durability.md#doubt) with `annulus kv \
             accept-loss`.",
     }
     DiskSetAside = "disk_set_aside" {
         explanation: "The file in the subject was damaged, was outdated or came from another cluster. The node kept it \
-            under the name in the message, and started a new one. Values that no other member has are \
-            missing.",
+            under the name in the message, and started a new one. Values that no other member has are missing.",
         remedy: "Check the values, and [restore](durability.md#files-that-were-set-aside) missing ones. Then run \
             `annulus kv accept-loss`.",
     }

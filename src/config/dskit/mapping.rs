@@ -41,7 +41,7 @@ pub(in crate::config) const MEMBERLIST: &[DskitSetting] = &[
     row(
         "randomize_node_name",
         "randomize-node-name",
-        Nothing("lookups skip a crashed instance at once only if its member has the same name"),
+        Nothing("leave it off, because a random name keeps lookups from skipping a crashed instance at once"),
     ),
     row("stream_timeout", "stream-timeout", Key("memberlist.stream_timeout")),
     row("retransmit_factor", "retransmit-factor", Key("memberlist.retransmit_factor")),

@@ -39,8 +39,8 @@ impl MultiCore {
         }
     }
 
-    /// Corrects the report of a node that mirrored in its last run, and has started without the mirror. With gossip, its
-    /// member says so.
+    /// Reports that this node's mirror is off, if the migration record says that it is on. A migration with gossip
+    /// needs no such report, because the member's metadata shows the mirror.
     pub(super) fn report_missing_mirror(&mut self, now: Now) {
         let own = &self.shared.config.own;
         let record = &self.shared.durable.record;

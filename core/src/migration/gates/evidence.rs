@@ -159,7 +159,7 @@ pub(super) fn heartbeats_gate(facts: &Facts<'_>, live: &[Live<'_>], now: Now) ->
     if let Some((instances, such_as)) = select(live, |one| evidence(one) == Evidence::Stalled) {
         return Err(Objection::HeartbeatsStalled { store, instances, such_as });
     }
-    // With gossip, the gate `mirroring` has the members' own word, which is more recent.
+    // With gossip, the gate `mirroring` checks this in the members' metadata, which is more recent than the record.
     let is_unmirrored = |one: &Live<'_>| !facts.uses_gossip() && shared.durable.record.is_unmirrored(one.id);
     if let Some((instances, such_as)) = select(live, is_unmirrored) {
         return Err(Objection::NotMirroring { store, instances, such_as });

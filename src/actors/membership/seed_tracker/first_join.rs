@@ -29,15 +29,16 @@ impl Contacted {
 }
 
 impl State {
-    /// Returns `true` if the members that the node has met are probably new nodes with the same wrong key or label. A
-    /// single seed may instead have lost its address to another cluster.
+    /// Returns `true` if the members that the node has met are probably new nodes with the same wrong key or label. One
+    /// rejection is not enough, because another cluster may have taken over that seed's address. A closed connection
+    /// does not count, because a stopped seed behind a proxy looks the same.
     pub(super) fn is_shut_out(&self, seeds: &[SeedStatus]) -> bool {
         let count = |outcomes: &[&str]| seeds.iter().filter(|seed| outcomes.contains(&&*seed.outcome)).count();
         self.first_join != FirstJoin::Over && count(&["keys", "label"]) > count(&["member"]).max(1)
     }
 
-    /// Returns why the node must wait, as the end of the sentence "The node is not ready until a seed answers". A node
-    /// that has once had no reason never waits again.
+    /// Returns why the node must wait, as the end of the sentence "The node is not ready until a seed answers". The
+    /// first `None` ends the wait for good.
     pub(super) fn continue_first_join(&mut self, seeds: &[SeedStatus]) -> Option<&'static str> {
         let is_seed = seeds.iter().any(|seed| seed.outcome == "ourselves");
         let is_retrying = self.phase == JoinPhase::Retrying;

@@ -19,7 +19,8 @@ const MAX_OPEN_BYTES: usize = 128 << 10;
 /// Maximum number of ended doubts remembered. One that is forgotten can return from an old disk.
 const MAX_ENDED: usize = 4096;
 
-/// The id of no doubt. It ends whenever an operator accepts a loss, so every release passes that time on.
+/// A reserved id among the ended doubts. Its time of ending is the time at which an operator last accepted a loss.
+/// Nodes of every release save and forward ended doubts, so that time needs no field of its own.
 const LOSS_ACCEPTED: u64 = 0;
 
 /// The cluster's open and ended doubts, which every node saves and merges with those of its peers.

@@ -28,6 +28,10 @@ use crate::wire::NodeName;
 /// Number of failures after which a repair or a leaving node stops trying a peer.
 pub(super) const MAX_ATTEMPTS: u32 = 3;
 
+/// Age at which a node that needs a source or a disk requests a peer's summary again. The peer may have caught up or
+/// registered the type since.
+const SUMMARY_LIFETIME: Duration = Duration::from_secs(5);
+
 /// Minimum pause between repairs. The duration of the last one is added.
 const REPAIR_PAUSE: Duration = Duration::from_secs(1);
 

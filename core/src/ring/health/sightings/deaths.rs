@@ -143,10 +143,8 @@ impl Deaths {
             is_certain: false,
         });
         let is_certain = member.verdict == MemberVerdict::Left || members.has_crashed(id);
-        Some(
-            Death { is_predecessor: death.is_predecessor || is_replaced, is_certain, ..death }
-                .confirmed(entry, now.mono),
-        )
+        let is_predecessor = death.is_predecessor || is_replaced;
+        Some(Death { is_predecessor, is_certain, ..death }.confirmed(entry, now.mono))
     }
 
     /// Returns the instances that lookups skip.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::disk::DISK_SUMMARY_LIFETIME;
-use super::{MAX_ATTEMPTS, Needs, Replica, View};
+use super::{MAX_ATTEMPTS, Needs, Replica, SUMMARY_LIFETIME, View};
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::peer_copy::PeerCopy;
 use crate::kv::gossip::durability::report::Standing;
@@ -12,9 +12,6 @@ use crate::wire::NodeName;
 
 /// How long requests to a live member must fail before a node without a source goes on without it.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
-
-/// Age at which a node that is catching up requests a peer's summary again. The peer may have become a source.
-const SUMMARY_LIFETIME: Duration = Duration::from_secs(5);
 
 /// How long a node that has found only empty sources waits for other summaries.
 const EMPTY_SOURCE_WAIT: Duration = Duration::from_millis(250);

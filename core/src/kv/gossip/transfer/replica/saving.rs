@@ -1,13 +1,8 @@
 //! Finds out whether a working disk saves a scope. A member saves only the types that it has registered.
 
-use std::time::Duration;
-
-use super::{Replica, View};
+use super::{Replica, SUMMARY_LIFETIME, View};
 use crate::kv::gossip::durability::report::Standing;
 use crate::wire::NodeName;
-
-/// Age at which the summary of a member that lacked the type is requested again.
-const SUMMARY_LIFETIME: Duration = Duration::from_secs(5);
 
 /// Whether a change of a scope would reach a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
