@@ -40,7 +40,7 @@
 // | `validate/duplicates.rs` | checks for keys, files and ports that are used twice |
 // | `load/expand_env.rs`, `validate/placeholders.rs` | `${NAME}` expansion, and detection of unexpanded placeholders |
 // | `validate/stray_characters.rs`, `validate/lengths.rs` | checks for stray characters and for values that are too long |
-// | `report.rs`, `checklist.rs` | the result of `Node::check`, and its steps for an upgrade |
+// | `report.rs` | the result of `Node::check` |
 // | `interfaces.rs` | addresses of local network interfaces |
 // | `yaml_writer.rs` | YAML output |
 // | `dskit/` | mapping and conversion of Mimir, Loki and Tempo settings |
@@ -62,7 +62,6 @@ pub use annulus_core::swim::NodeRole;
 pub use annulus_core::wire::Compression;
 
 mod builder;
-mod checklist;
 mod choices;
 pub(crate) mod consul_environment;
 pub(crate) mod consul_key;

@@ -137,7 +137,7 @@ impl InstanceActorsBuilder {
         self
     }
 
-    /// Exchanges messages also with peers that prove neither a gossip key nor a certificate, such as nodes of 0.1.6.
+    /// Exchanges messages also with peers that prove neither a gossip key nor a certificate.
     /// Any program that reaches the port and knows the ring may then be able to send messages. Connections between
     /// nodes that have the key are still encrypted.
     ///

@@ -38,7 +38,7 @@
 //!
 //! - A forwarded request names its instance and cluster. If another process has taken over the address, its layer
 //!   responds with 503 without calling the handler, and the sender treats the owner as unreachable. Servers without a
-//!   layer, and those of 0.1.6, do not check this. An actix-web handler that passes its request's headers on to another
+//!   layer do not check this. An actix-web handler that passes its request's headers on to another
 //!   service must remove `x-annulus-target`.
 //! - If no response starts within the [deadline](RouteLayer::deadline), the request fails with status 504.
 //! - Open streams count towards the [limit of forwarded requests](RouteLayer::most_forwarded).

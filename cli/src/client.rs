@@ -12,7 +12,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use annulus::http::types::Failure;
-use annulus_core::guide::placeholders::restore_names;
 use anyhow::{Context, bail};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::{CONTENT_TYPE, USER_AGENT};
@@ -246,10 +245,9 @@ impl Client {
     }
 
     fn parse<T: DeserializeOwned>(&self, text: &[u8]) -> anyhow::Result<ApiResponse<T>> {
-        let mut json = envelope::parse(text).with_context(|| {
+        let json = envelope::parse(text).with_context(|| {
             format!("{} did not answer with JSON; is it an annulus node, with its API at this path?", self.url)
         })?;
-        restore_names(&mut json);
         let read = T::deserialize(&json);
         let read = read.with_context(|| {
             format!("unexpected response from {}; does the node run another version of annulus?", self.url)

@@ -395,14 +395,12 @@ impl Swim {
         self.shared.broadcasts.own_len()
     }
 
-    /// Drops the local broadcasts of the keys that were transferred in pages, unless a recipient cannot get pages.
+    /// Drops the local broadcasts of the keys that were transferred in pages, except those that other programs need.
     pub fn drop_transferred(&mut self, is_transferred: impl Fn(&str) -> bool) {
-        let peers = self.shared.members.iter().filter(|member| member.is_live() && !self.shared.is_self(&member.name));
-        let trailers = peers.map(|member| Trailer::of(&member.announced).unwrap_or_default());
-        let without_pages: Vec<Trailer> = trailers.filter(|trailer| !trailer.pages).collect();
-        if !without_pages.iter().any(|trailer| trailer.own_types) {
-            self.shared.broadcasts.drop_own(is_transferred, without_pages.is_empty());
-        }
+        let mut peers =
+            self.shared.members.iter().filter(|member| member.is_live() && !self.shared.is_self(&member.name));
+        let all_get_pages = peers.all(|member| Trailer::of(&member.announced).is_some_and(|trailer| trailer.own_types));
+        self.shared.broadcasts.drop_own(is_transferred, all_get_pages);
     }
 
     /// Returns the number and size of the queued user broadcasts.

@@ -170,7 +170,7 @@ impl Peer {
             Self::Local(node) => Ok(node.guide_strict(order).await?),
             Self::Agent(agent) => {
                 let order = serde_json::to_value(order)?;
-                agent.request(Method::POST, "/api/v1/migration/guide?strict=true", Some(&order)).await.map(drop)
+                agent.request(Method::POST, "/api/v1/migration/guide", Some(&order)).await.map(drop)
             }
         }
     }

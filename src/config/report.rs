@@ -3,10 +3,10 @@
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use super::Config;
 use super::error::ConfigProblem;
 use super::runtime::{Poll, RuntimeLoader};
 use super::validate::{self, lengths};
-use super::{Config, checklist};
 
 /// The result of [`Node::check`](crate::Node::check).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,8 +18,6 @@ pub struct ConfigReport {
     pub warnings: Vec<ConfigProblem>,
     /// Settings that could not be checked on this machine, usually because a file is absent.
     pub unchecked: Vec<ConfigProblem>,
-    /// The steps to take before a fleet with these settings upgrades from the previous release.
-    pub upgrade_steps: Vec<ConfigProblem>,
 }
 
 impl ConfigReport {
@@ -29,8 +27,7 @@ impl ConfigReport {
         let mut warnings = config.warnings();
         warnings.retain(|warning| !oversized.contains(warning));
         warnings.extend(validate::root::advice(config));
-        let upgrade_steps = checklist::steps(config);
-        let mut report = Self { problems: validate::problems(config), warnings, unchecked: Vec::new(), upgrade_steps };
+        let mut report = Self { problems: validate::problems(config), warnings, unchecked: Vec::new() };
         report.problems.extend(oversized);
         // An erased key has a more specific problem.
         let is_new = |found: &ConfigProblem| report.problems.iter().all(|problem| problem.key != found.key);

@@ -8,7 +8,6 @@ use std::sync::{Arc, OnceLock};
 
 use ::http::header::{ACCEPT, HOST, USER_AGENT};
 use ::http::{Request, StatusCode, Uri};
-use annulus_core::guide::placeholders::restore_names;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
@@ -60,11 +59,7 @@ impl PeerClient {
                 .map_err(|error| error.to_string())?;
             let other = |_| "sent an unexpected response; it may run another version of annulus".to_owned();
             match status {
-                StatusCode::OK => {
-                    let mut json = serde_json::from_slice(&body.to_bytes()).map_err(other)?;
-                    restore_names(&mut json);
-                    serde_json::from_value(json).map_err(other)
-                }
+                StatusCode::OK => serde_json::from_slice(&body.to_bytes()).map_err(other),
                 StatusCode::MISDIRECTED_REQUEST => {
                     Err(format!("does not accept the host name {authority}; add the name to its http.allowed_hosts"))
                 }

@@ -1,7 +1,5 @@
 //! Completes the responses that name custom stores. Responses with only built-in stores are sent as they are.
 
-use ::http::header::USER_AGENT;
-use annulus_core::guide::placeholders::hide_names;
 use annulus_core::kv::StoreName;
 use serde::Serialize;
 use serde_json::Value;
@@ -16,7 +14,7 @@ pub(super) fn json_with_stores(call: &Call, value: &impl Serialize) -> Response 
         return json(value);
     }
     let Ok(mut object) = serde_json::to_value(value) else { return json(value) };
-    complete(call, &mut object, &stores);
+    complete(&mut object, &stores);
     json(&object)
 }
 
@@ -25,10 +23,8 @@ pub(super) fn has_custom(stores: &[StoreName]) -> bool {
     stores.iter().any(|store| store.is_custom())
 }
 
-/// If one of a node's `stores` is custom, repeats each top-level store field as `FIELD_name`. Those fields hold the
-/// real name for every client, whereas the others hold a placeholder for a client without `User-Agent`. Nodes and
-/// commands of 0.1.6 send no such header, and can parse only built-in names.
-pub(super) fn complete(call: &Call, object: &mut Value, stores: &[StoreName]) {
+/// If one of a node's `stores` is custom, repeats each top-level store field as `FIELD_name`.
+pub(super) fn complete(object: &mut Value, stores: &[StoreName]) {
     let Some(fields) = object.as_object_mut().filter(|_| has_custom(stores)) else { return };
     // Beside `secondary`, `store` is the multi store itself.
     let store = (!fields.contains_key("secondary")).then_some("store");
@@ -36,8 +32,5 @@ pub(super) fn complete(call: &Call, object: &mut Value, stores: &[StoreName]) {
         if let Some(name) = fields.get(field).cloned() {
             fields.insert(format!("{field}_name"), name);
         }
-    }
-    if !call.headers().contains_key(USER_AGENT) {
-        hide_names(object, stores);
     }
 }

@@ -2,17 +2,17 @@
 #![cfg_attr(not(feature = "http"), allow(dead_code, reason = "only HTTP has clients without the token"))]
 
 use annulus_core::migration::gate_table::{
-    HEARTBEATS, LAG, MEMBERS, MIRROR, MIRRORING, OBSERVER, PROPAGATION, RUNTIME, STEADY, STORES, VERSIONS,
+    HEARTBEATS, LAG, MEMBERS, MIRROR, MIRRORING, OBSERVER, PROPAGATION, RUNTIME, STEADY, VERSIONS,
 };
 use annulus_core::migration::{Gate, GateState, Objection, PendingFlip};
 
 use super::{ActorStatus, NotReady, Preflight};
 use crate::actors::diagnostics::disclosure::Disclosure;
 
-/// The gates whose texts concern only members, rings or settings. The verdict on a fleet compares the texts of
-/// `runtime` and `stores`.
+/// The gates whose texts concern only members, rings or settings. The verdict on a fleet compares the text of
+/// `runtime`.
 const GATES_WITHOUT_VALUES: &[&str] =
-    &[HEARTBEATS, LAG, MEMBERS, MIRROR, MIRRORING, OBSERVER, PROPAGATION, RUNTIME, STEADY, STORES, VERSIONS];
+    &[HEARTBEATS, LAG, MEMBERS, MIRROR, MIRRORING, OBSERVER, PROPAGATION, RUNTIME, STEADY, VERSIONS];
 
 impl Disclosure {
     pub(crate) fn not_ready(self, reason: NotReady) -> NotReady {

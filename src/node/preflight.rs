@@ -12,14 +12,12 @@ use annulus_core::migration::{
 };
 use serde::{Deserialize, Serialize};
 
-use self::facts::{Facts, RuntimeContent, stores_gate};
+use self::facts::{Facts, RuntimeContent};
 use super::Node;
 
 /// One node's readiness to flip, that is, to switch its reads to the other store.
 ///
 /// Pass one from every node to [`Preflight::verdict`] to see whether the whole fleet is ready.
-///
-/// A node with a custom store also reports the gate `stores`, which is always open and names both stores.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Preflight {
     /// The node's member name.
@@ -152,9 +150,6 @@ impl Node {
         let stage = self.stage()?;
         if let Some((guide, _)) = self.system.guide.as_ref().filter(|_| stage < Stage::Flipped && !self.is_observer()) {
             gates.extend(guide.state.lock().flip_gates(&self.members().list));
-        }
-        if !self.system.config.kv.custom_stores().is_empty() {
-            gates.push(stores_gate(status.primary, status.secondary));
         }
         Some(Preflight {
             // Use the gossip member name instead of the node id, because callers look it up in `members`.

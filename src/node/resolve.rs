@@ -42,9 +42,7 @@ pub struct Resolution {
     pub key: String,
     /// The change to each store that needs one. Empty if the stores already agree.
     pub changes: Vec<StoreChange>,
-    /// A digest of `changes`, with which an HTTP client can apply exactly the plan that it has shown. Empty if the node
-    /// runs 0.1.6.
-    #[serde(default)]
+    /// A digest of `changes`, with which an HTTP client can apply exactly the plan that it has shown.
     pub digest: String,
 }
 

@@ -19,7 +19,7 @@ pub(super) const MISDIRECTED_HEADER: HeaderName = HeaderName::from_static("x-ann
 
 /// The instance that a request is meant for.
 struct Target {
-    /// The hop that the header describes. 0.1.6 passes the header on when it forwards the request to another instance.
+    /// The hop that the header describes. A peer of 0.2.0 ignores a header without it.
     hop: u32,
     /// The hash of the instance's id.
     instance: u32,
@@ -60,7 +60,7 @@ impl Target {
     }
 }
 
-/// Returns `None` if 0.1.6 or another program wrote the entry.
+/// Returns `None` if another program wrote the entry, or if it is old stored data.
 fn identity_of(entry: &Instance) -> Option<u64> {
     entry.versions.get(&Instance::IDENTITY_FEATURE).copied()
 }

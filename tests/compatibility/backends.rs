@@ -248,7 +248,6 @@ fn assert_stored_decisions_apply(fixture: &Path) {
     cluster.until("the node follows the stored decisions", || has_flipped(node));
     let log = node.guide_log().unwrap();
     assert!(log.breaks.is_empty(), "the hashes of the decisions have changed: {log:?}");
-    // Releases up to 0.1.6 reported placeholders in place of these names.
     let [from, to] = STORES.map(|name| name.parse().unwrap());
     let reported = read_json::<Vec<Epoch>>(fixture, "reported").into_iter().map(|epoch| Epoch { from, to, ..epoch });
     assert_eq!(log.epochs, reported.collect::<Vec<_>>());

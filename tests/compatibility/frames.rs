@@ -158,7 +158,6 @@ fn released_metadata_keeps_its_bytes() {
         ("new-disk", Trailer { durable: Some(Durable::new("node-1")), ..member() }),
         ("failed-disk", Trailer { durable: Some(failed_disk), ..member() }),
         ("may-lack-values", Trailer { may_lack_values: true, ..member() }),
-        ("confirms-absence", Trailer { confirms_absence: true, ..member() }),
         ("keyless-tombstones", Trailer { keyless_tombstones: true, ..member() }),
         ("announcements", Trailer { announcements: true, ..member() }),
         ("ring-settings", Trailer { ring_settings: Some(Bytes::from_static(b"settings")), ..member() }),
@@ -170,6 +169,10 @@ fn released_metadata_keeps_its_bytes() {
         facts.insert(format!("{name} {}", hex::encode(&bytes)));
         assert_eq!(Trailer::of(&bytes), Some(trailer));
     }
+    // Nodes of 0.2.0 send this entry, which nothing reads.
+    let unused = b"application\x04\x00\x0d\x00\x04ann\xb5";
+    assert_eq!(Trailer::of(unused), Some(member()));
+    facts.insert(format!("confirms-absence {}", hex::encode(unused)));
     assert_samples_unchanged("metadata", &facts);
 }
 

@@ -50,7 +50,7 @@ impl Member {
         let config = GossipConfig { node: Some(name.as_str().into()), page_bytes: 200, ..GossipConfig::default() };
         let store = GossipStore::new(config, codecs);
 
-        let peer = Peer { name: name.as_str().into(), pages: true, compact: true, durable: Some(number) };
+        let peer = Peer { name: name.as_str().into(), compact: true, durable: Some(number) };
         let mut disk = Disk::new(now, Owner { node: name, ..Owner::default() }, number, u64::from(number) << 32);
         disk.primary = Some(Primary::Gossip);
         let mut transfers = Transfers::new(now, peer.name.clone(), &store, true);

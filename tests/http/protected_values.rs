@@ -387,7 +387,7 @@ async fn serve(node: &Node) {
 async fn a_node_does_not_pass_on_the_keys_in_other_nodes_problems() {
     let token = token_file();
     let path = token.path().display().to_string();
-    // Node 3 shows everything, as 0.1.6 does by default.
+    // Node 3 shows everything.
     let fleet = Fleet::start(3, move |number, config| {
         config.http.admin_token_file = path.clone();
         config.http.protect_values = number != 3;

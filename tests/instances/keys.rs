@@ -199,7 +199,7 @@ fn decode(bytes: &[u8]) -> Frame<'_> {
 }
 
 #[test]
-fn a_sender_of_0_1_6_needs_allow_unauthenticated_on_the_port() {
+fn a_sender_without_a_key_needs_allow_unauthenticated_on_the_port() {
     for is_allowed in [false, true] {
         let cluster = Cluster::builder(2).configure(|_, config| set_keys(config, &[OLD]));
         let (cluster, fleet) = Fleet::start_with(cluster, move |builder| allowing(is_allowed, builder));
@@ -224,15 +224,12 @@ fn a_sender_of_0_1_6_needs_allow_unauthenticated_on_the_port() {
 }
 
 #[test]
-fn a_port_of_0_1_6_needs_allow_unauthenticated_on_the_sender() {
+fn a_port_without_a_key_needs_allow_unauthenticated_on_the_sender() {
     for is_allowed in [false, true] {
         let cluster = Cluster::builder(2).configure(|_, config| set_keys(config, &[OLD])).start();
-        // An entry of 0.1.6 has no identity. This one stands in for it, so its identity enters the greeting.
-        let ring = cluster.node(0).ring(RING).unwrap().snapshot();
-        let identity = ring.desc().instances.get("node-1").unwrap().versions[&Instance::IDENTITY_FEATURE];
-        let digest = released_digest(cluster.node(1), "node-1") ^ identity;
+        let digest = released_digest(cluster.node(1), "node-1");
         let mut listener = cluster.host(1).listen();
-        // Like 0.1.6, this port limits the size of the greeting and ignores the bytes after its label.
+        // Like a node without a key, this port limits the size of the greeting and ignores the bytes after its label.
         let port = cluster.spawn(1, async move {
             let (mut stream, _) = listener.accept().await;
             let greeting = receive(&mut stream).await.unwrap();

@@ -1,6 +1,7 @@
 //! Asks on real threads and loopback sockets.
 
 use annulus::config::StoreKind;
+use annulus::ring::Instance;
 use annulus::sharding::MessageErrorKind::{self, *};
 use annulus::stores::memory::Memory;
 use annulus::testing::RING;
@@ -68,7 +69,7 @@ async fn exchange(stream: &mut TcpStream, frame: Frame<'_>) -> Option<MessageErr
     }
 }
 
-/// Returns the number by which 0.1.6 names an instance in its greeting.
+/// Returns the number by which a greeting names an instance.
 pub(super) fn released_digest(node: &Node, id: &str) -> u64 {
     let entry = node.ring(RING).unwrap().snapshot().instance(id).cloned().unwrap();
     let key = format!("{}{}", node.config().kv.prefix, node.config().rings[0].key);
@@ -79,7 +80,7 @@ pub(super) fn released_digest(node: &Node, id: &str) -> u64 {
     }
     hashed.extend(entry.registered_timestamp.to_be_bytes());
     hashed.extend(entry.tokens.iter().flat_map(|token| token.to_be_bytes()));
-    u64::from_be_bytes(Sha256::digest(&hashed)[..8].try_into().unwrap())
+    u64::from_be_bytes(Sha256::digest(&hashed)[..8].try_into().unwrap()) ^ entry.versions[&Instance::IDENTITY_FEATURE]
 }
 
 /// Later releases must accept these frames.

@@ -38,15 +38,7 @@ pub(super) fn migrating(
 }
 
 pub(super) fn get(cluster: &Cluster, path: &str, accept: &str) -> String {
-    send(cluster, path, hyper::Request::get(path).header("accept", accept).header("user-agent", "test"))
-}
-
-/// Sends a request as the nodes and the command of 0.1.6 do.
-fn get_without_user_agent(cluster: &Cluster, path: &str) -> Value {
-    serde_json::from_str(&send(cluster, path, hyper::Request::get(path))).unwrap()
-}
-
-fn send(cluster: &Cluster, path: &str, request: hyper::http::request::Builder) -> String {
+    let request = hyper::Request::get(path).header("accept", accept);
     let loopback = [127, 0, 0, 1].into();
     let request = request.extension(Caller { peer: loopback, listener: loopback });
     let request = request.header("host", "localhost").body(Empty::<bytes::Bytes>::new()).unwrap();
@@ -84,9 +76,7 @@ fn a_single_custom_store_is_named_in_status_metrics_and_errors() {
     assert!(node.migration().is_none() && node.members().list.is_empty());
     let status = get_json(&cluster, "/api/v1/migration");
     assert_eq!([&status["phase"], &status["store"], &status["store_name"]], ["solo", "redis", "redis"]);
-    let summary = get_without_user_agent(&cluster, "/api/v1/summary");
-    assert_eq!([&summary["store"], &summary["store_names"]["multi"]], ["multi", "redis"]);
-    assert_eq!(get_without_user_agent(&cluster, "/api/v1/fleet")["nodes"][0]["summary"]["store"], "multi");
+    assert_eq!(get_json(&cluster, "/api/v1/summary")["store"], "redis");
     assert_eq!(get_json(&cluster, "/api/v1/fleet")["nodes"][0]["summary"]["store_name"], "redis");
     assert_eq!(get_json(&cluster, "/config")["kv"]["store"], "redis");
     assert!(get(&cluster, "/migration", "text/html").contains("redis"));
@@ -244,9 +234,6 @@ mod slow {
         let status = get_json(&cluster, "/api/v1/migration");
         assert_eq!([&status["primary_name"], &status["secondary_name"]], ["redis", "postgres"]);
         assert_eq!([&status["store"], &status["primary"], &status["secondary"]], ["multi", "redis", "postgres"]);
-        let status = get_without_user_agent(&cluster, "/api/v1/migration");
-        assert_eq!([&status["store"], &status["primary"], &status["secondary"]], ["multi", "inmemory", "multi"]);
-        assert_eq!(status["store_names"], json!({ "multi": "postgres", "inmemory": "redis" }));
         let history = get(&cluster, "/api/v1/migration/history", "application/json");
         assert!(history.contains("flipped from postgres to redis"), "{history}");
         let metrics = cluster.run(async { cluster.node(0).metrics() });

@@ -8,14 +8,7 @@ use annulus::kv::{Kv, LwwMap};
 use annulus::node::{Fault, NotReady};
 use annulus::testing::{Cluster, ClusterBuilder, MemoryBackend, RING};
 use annulus::{Node, Operation};
-use annulus_core::swim::Trailer;
-use annulus_core::wire::message::{PushNode, PushPull, StreamMessage};
-use annulus_core::wire::{MemberState, PacketOptions, encode_request};
-use annulus_testkit::cluster::fleet::{Fleet, member_state, until};
-use bytes::Bytes;
 use futures_util::StreamExt as _;
-use tokio::io::AsyncWriteExt as _;
-use tokio::net::{TcpListener, TcpStream};
 
 type Map = LwwMap<u32>;
 
@@ -121,54 +114,6 @@ fn waiting_operations_end_when_the_node_stops() {
     let mut watch = values.watch_prefix();
     let (read, watched, ()) = cluster.run(async { tokio::join!(values.get(LAST_KEY), watch.next(), node.stop()) });
     assert!(read.is_err() && watched.is_none());
-}
-
-/// Sends a node the state of a member, as the member's own push/pull would.
-async fn announce(node: &Node, member: &PushNode) {
-    let state = StreamMessage::PushPull(PushPull { nodes: vec![member.clone()], ..PushPull::default() });
-    let mut stream = TcpStream::connect(node.gossip_addr().unwrap()).await.unwrap();
-    stream.write_all(&encode_request(&state, &PacketOptions::default(), &mut rand::rng())).await.unwrap();
-    until("the node has the state", async || member_state(node, member.name.as_str()) == member.state).await;
-}
-
-#[tokio::test]
-async fn a_node_is_not_ready_beside_a_member_that_is_too_old_and_names_it() {
-    // The members below never respond. They stay alive, because probes are too rare to notice that.
-    let mut fleet = Fleet::empty(|_, config| config.memberlist.probe_interval = Some(600 * SECOND));
-    let node = fleet.add(1).await;
-    until("the node lists itself", async || !node.members().list.is_empty()).await;
-    let mut listeners = Vec::new();
-    let mut member = async |name: &str, trailer: Trailer| {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        listeners.push(listener);
-        let local = node.members().list[0].to_push_node();
-        PushNode { name: name.into(), port, meta: trailer.around(&Bytes::new()), ..local }
-    };
-    let dskit = member("dskit", Trailer::default()).await;
-    let observer = member("observer", Trailer { observer: true, ..Trailer::default() }).await;
-    let old = member("old", Trailer { own_types: true, ..Trailer::default() }).await;
-    let text_of = |code: &str| node.problems().into_iter().find(|one| one.code == code).map(|one| one.text);
-
-    announce(&node, &dskit).await;
-    announce(&node, &observer).await;
-    assert_eq!(values(&node).list().await.unwrap().len(), 0);
-    until("the node is ready", async || node.ready().is_ok()).await;
-
-    announce(&node, &old).await;
-    until("the node is not ready", async || node.ready().is_err()).await;
-    let reasons = node.ready().unwrap_err();
-    assert!(reasons.iter().any(|one| one.to_string().contains("waiting for old, which is too old")), "{reasons:?}");
-    let text = text_of("catch_up_stalled").unwrap();
-    assert!(text.contains("old runs a release of Annulus that is too old"), "{text}");
-    assert!(text.contains("Upgrade all nodes to 0.1.6 first, or stop all nodes"), "{text}");
-    assert!(values(&node).list().await.unwrap_err().to_string().contains("too old"));
-
-    announce(&node, &PushNode { state: Some(MemberState::Left), ..old }).await;
-    until("the node is ready again", async || node.ready().is_ok()).await;
-    assert_eq!(text_of("catch_up_stalled"), None);
-    assert!(text_of("catch_up_incomplete").unwrap().contains("old was too old"));
-    fleet.stop().await;
 }
 
 mod slow {

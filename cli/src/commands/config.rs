@@ -92,17 +92,14 @@ fn check(source: &ConfigSource, output: Format) -> anyhow::Result<ExitCode> {
         Ok(found) => (problems(&ConfigError::Invalid(found.problems.clone())), found),
         Err(error) => (problems(&error), ConfigReport::default()),
     };
-    let ConfigReport { warnings, unchecked, upgrade_steps, .. } = found;
-    let report = Report { file: source.files(), ok: problems.is_empty(), problems, warnings, unchecked, upgrade_steps };
+    let ConfigReport { warnings, unchecked, .. } = found;
+    let report = Report { file: source.files(), ok: problems.is_empty(), problems, warnings, unchecked };
     // Warnings go to standard error, so that a script can look for `ok` on standard output.
     for warning in &report.warnings {
         eprintln!("warning: {}: {}", escape(&warning.key), escape(&warning.reason));
     }
     for skipped in &report.unchecked {
         eprintln!("not checked: {}: {}", escape(&skipped.key), escape(&skipped.reason));
-    }
-    for step in &report.upgrade_steps {
-        eprintln!("before an upgrade from 0.1.6: {}: {}", escape(&step.key), escape(&step.reason));
     }
     if report.ok {
         output.print(&report, || format!("{}: ok", escape(&report.file)))?;
@@ -129,7 +126,6 @@ struct Report {
     warnings: Vec<ConfigProblem>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unchecked: Vec<ConfigProblem>,
-    upgrade_steps: Vec<ConfigProblem>,
 }
 
 /// A configuration error, with the offending key if there is one.

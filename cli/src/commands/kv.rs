@@ -18,7 +18,7 @@ mod watch;
 
 use std::path::Path;
 
-use annulus::http::types::{StoreEntry, StoreKeys, Summary, Written};
+use annulus::http::types::{StoreEntry, StoreKeys, Written};
 use annulus::internal::MAX_BODY;
 use annulus_core::escape::shell_word;
 use annulus_core::kv::{StoreKind, json};
@@ -156,9 +156,6 @@ impl KvCommand {
             }
             Self::Put { key, value, raw, if_version, local, confirm, disks } => {
                 warn_about_file(&value);
-                if if_version.is_some() && !local {
-                    refuse_gossip(&client).await?;
-                }
                 let client = if local { client.with_header("annulus-condition", "local") } else { client };
                 let version = if_version.map(|version| format!("version={version}"));
                 let confirm = confirm.map(|who| format!("confirm={}", encode(&who)));
@@ -186,17 +183,6 @@ impl KvCommand {
             Self::Watch(args) => args.run(&client, output).await,
         }
     }
-}
-
-/// Fails if the node's store is gossip. A node of 0.1.6 would accept a condition there.
-async fn refuse_gossip(client: &Client) -> anyhow::Result<()> {
-    let summary: ApiResponse<Summary> = client.get("/api/v1/summary").await?;
-    ensure!(
-        summary.store != StoreKind::Memberlist,
-        "--if-version is refused in gossip, where writes with the same condition can succeed on several nodes. To check \
-         only this node's copy, add --local"
-    );
-    Ok(())
 }
 
 /// Returns the path that lists the keys under `prefix`.

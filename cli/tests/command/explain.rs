@@ -57,7 +57,8 @@ fn every_code_and_alert_is_listed_and_refers_only_to_existing_texts() {
     let names: Vec<&str> = entries.iter().map(|entry| entry["code"].as_str().unwrap()).collect();
     let rules = std::fs::read_to_string(root().join("deploy/prometheus/alerts.yaml")).unwrap();
     let alerts = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
-    for name in ProblemCode::ALL.iter().map(|code| code.as_str()).chain(alerts).chain(["steady", "stores", "readers"]) {
+    for name in ProblemCode::ALL.iter().map(|code| code.as_str()).chain(alerts).chain(["steady", "runtime", "readers"])
+    {
         assert!(names.contains(&name) && listed.contains(name), "{name} is not listed");
     }
     for entry in entries {

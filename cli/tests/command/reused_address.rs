@@ -403,7 +403,7 @@ fn configure(step: Step, label: &str, memberlist: &mut MemberlistConfig) {
     memberlist.accepted_labels = step.also_accepts(label).map(str::to_owned).into_iter().collect();
 }
 
-/// Makes a node announce no process tag, like 0.1.6 or dskit. Only its label then protects it, which is the worst case.
+/// Makes a node announce no process tag, like dskit. Only its label then protects it, which is the worst case.
 fn without_tag(memberlist: &mut MemberlistConfig) {
     memberlist.compact_gossip = false;
     memberlist.own_types_to_all = true;

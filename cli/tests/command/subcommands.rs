@@ -115,8 +115,7 @@ fn a_good_configuration_is_ok() {
     assert_eq!(stdout(&run(&["config", "check", "--config", &path])), format!("{path}: ok\n"));
     let answer: Value =
         serde_json::from_str(&stdout(&run(&["config", "check", "--config", &path, "--output", "json"]))).unwrap();
-    let steps = &answer["upgrade_steps"];
-    assert_eq!(answer, json!({ "file": path, "ok": true, "problems": [], "warnings": [], "upgrade_steps": steps }));
+    assert_eq!(answer, json!({ "file": path, "ok": true, "problems": [], "warnings": [] }));
 }
 
 #[test]

@@ -1,12 +1,8 @@
-//! The placeholders that stand for custom stores in stored decisions and in exchanges with 0.1.6.
+//! The placeholders that stand for custom stores in stored data.
 //!
 //! A custom store is written as `multi`. Of two custom stores, the alphabetically later one is written as `inmemory`.
-//! Built-in stores stand for themselves. Placeholders occur in two places only:
-//!
-//! - Stored data since format 3: decisions, acknowledgements and a node's saved decision. The key or the file name
-//!   holds the real names. A decision's hash covers the placeholders.
-//! - HTTP responses to and from 0.1.6, which cannot parse other names. The field `store_names` maps each placeholder to
-//!   the real name.
+//! Built-in stores stand for themselves. Since format 3, this applies to decisions, acknowledgements and a node's saved
+//! decision. The key or the file name holds the real names. A decision's hash covers the placeholders.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +17,6 @@ const PLACEHOLDERS: [StoreName; 2] = [StoreName::MULTI, StoreName::IN_MEMORY];
 
 /// The fields that hold the name of a store, in any type that is translated.
 const FIELDS: [&str; 5] = ["store", "primary", "secondary", "from", "to"];
-
-/// The field of a response that maps placeholders to names.
-const TABLE: &str = "store_names";
 
 /// Replaces the names of one node's custom stores with placeholders, or the reverse.
 #[derive(Clone, Debug)]
@@ -86,29 +79,6 @@ impl Translation {
     }
 }
 
-/// Converts the response of a node with these `stores` to the form that 0.1.6 reads.
-pub fn hide_names(response: &mut Value, stores: &[StoreName]) {
-    let table = Translation::from_placeholders(stores).0;
-    if table.is_empty() {
-        return;
-    }
-    Translation::to_placeholders(stores).apply_to_json(response);
-    if let Some(fields) = response.as_object_mut() {
-        fields.insert(TABLE.to_owned(), serde_json::json!(table));
-    }
-}
-
-/// Restores the names in a response from 0.1.6, including those in the summaries of a fleet. Other responses stay
-/// unchanged.
-pub fn restore_names(response: &mut Value) {
-    if let Some(table) = response.get(TABLE).and_then(|table| serde_json::from_value(table.clone()).ok()) {
-        Translation(table).apply_to_json(response);
-        response.as_object_mut().map(|fields| fields.remove(TABLE));
-    }
-    let nodes = response.get_mut("nodes").and_then(Value::as_array_mut).into_iter().flatten();
-    nodes.filter_map(|node| node.get_mut("summary")).for_each(restore_names);
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -147,26 +117,5 @@ mod tests {
         assert_eq!(named, Epoch { from: stores[0], to: stores[1], ..stored.clone() });
         assert_eq!(named.id(), stored.id());
         assert_eq!(Translation::to_placeholders(&stores).apply(named), stored);
-    }
-
-    #[test]
-    fn a_response_is_converted_both_ways_and_the_multi_store_keeps_its_name() {
-        let named = json!({
-            "store": "multi", "primary": "redis", "secondary": "memberlist",
-            "gates": [{"objection": {"code": "writes_refused", "store": "redis"}}],
-        });
-        let hidden = json!({
-            "store": "multi", "primary": "multi", "secondary": "memberlist",
-            "gates": [{"objection": {"code": "writes_refused", "store": "multi"}}],
-            "store_names": {"multi": "redis"},
-        });
-
-        let mut response = named.clone();
-        hide_names(&mut response, &["redis", "memberlist"].map(name));
-        assert_eq!(response, hidden);
-
-        let mut fleet = json!({"nodes": [{"summary": hidden}, {"summary": null}]});
-        restore_names(&mut fleet);
-        assert_eq!(fleet, json!({"nodes": [{"summary": named}, {"summary": null}]}));
     }
 }

@@ -1,6 +1,6 @@
 //! Reports the progress of long work in acknowledgements, so that a step times out only when the work has stopped.
 //!
-//! The count is appended to a blocker's text, which every command shows. A leader that runs 0.1.6 reads it from there
+//! The count is appended to a blocker's text, which every command shows. A leader that runs 0.2.0 reads it from there
 //! too, so the form of the text must not change.
 
 use std::collections::BTreeMap;

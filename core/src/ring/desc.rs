@@ -99,7 +99,7 @@ impl Instance {
     /// The id in `versions` under which an instance publishes a random number. It distinguishes the instance
     /// from one of another fleet with the same id, tokens and registration time, and lasts as long as the registration.
     ///
-    /// A new field would not do: dskit drops unknown fields, and 0.1.6 would keep it after a rollback.
+    /// A new field would not do: dskit drops unknown fields.
     #[doc(hidden)]
     pub const IDENTITY_FEATURE: u64 = u64::from_be_bytes(*b"\0annulus");
 

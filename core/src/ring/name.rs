@@ -2,7 +2,7 @@
 //!
 //! Each instance or partition owner announces a digest of its ring's name. The ring has the name of the one that
 //! registered first. A node whose ring has another name neither joins nor reads it, unless the user wrote the key.
-//! Entries without a digest, which come from dskit and from 0.1.6, fit every name.
+//! Entries without a digest, which come from dskit and from old stored rings, fit every name.
 //!
 //! An instance carries the digest among its feature versions. dskit preserves those, and unlike an unknown field they
 //! allow compact heartbeats.

@@ -78,8 +78,6 @@ impl MessageErrorKind {
 }
 
 /// The purpose of a request. A receiver responds to an unknown verb with [`MessageErrorKind::Unsupported`].
-///
-/// Do not assign 3 and 4, which 0.1.6 serves as requests about a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verb(u8);
 
@@ -155,7 +153,7 @@ pub enum Frame<'a> {
     /// on extensions there.
     Hello(u64, &'a [u8]),
     /// A [`Hello`](Self::Hello) that continues with the byte 1 and the first message of a handshake with a gossip key.
-    /// The reply has the second message, and all later frames are encrypted. 0.1.6 sends an empty reply.
+    /// The reply has the second message, and all later frames are encrypted. A port without keys sends an empty reply.
     KeyedHello(u64, &'a [u8], &'a [u8]),
     /// A request.
     Request(Request<'a>),

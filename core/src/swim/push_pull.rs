@@ -94,6 +94,7 @@ impl Purpose {
 enum Support {
     /// The value types that other programs know too.
     Common,
+    /// Annulus's own types too. Only a node that announces no trailer has these without pages.
     OwnTypes,
     Pages,
 }
@@ -101,8 +102,7 @@ enum Support {
 impl Support {
     fn of(meta: &[u8]) -> Self {
         match Trailer::of(meta) {
-            Some(Trailer { pages: true, .. }) => Self::Pages,
-            Some(Trailer { own_types: true, .. }) => Self::OwnTypes,
+            Some(Trailer { own_types: true, .. }) => Self::Pages,
             _ => Self::Common,
         }
     }

@@ -186,14 +186,14 @@ problem_codes! {
     }
     CatchUpIncomplete = "catch_up_incomplete" {
         explanation: "The node serves the prefix in the subject, but may lack some of its keys. A member that had more \
-            stopped during the [catch-up](values.md#catching-up), a live member was unreachable or too old, or this \
+            stopped during the [catch-up](values.md#catching-up), a live member was unreachable, or this \
             node cannot decode some values.",
         remedy: "Restart no other node. Reconnect the member that the message names; the problem clears when its keys \
             have arrived. If they are lost, write them again and run `annulus kv catch-up --skip`.",
     }
     CatchUpStalled = "catch_up_stalled" {
         explanation: "The node has made no progress in [catching up](values.md#catching-up) on the prefix in the \
-            subject for 30 seconds, its limits are too small, or a member is too old to transfer its keys. Operations \
+            subject for 30 seconds, or its limits are too small. Operations \
             on that prefix in gossip fail.",
         remedy: "Restart no other node, and remove the cause that the message names. `annulus kv catch-up --skip` ends \
             the wait without the missing keys.",
@@ -543,7 +543,7 @@ problem_codes! {
     RingKeyTaken = "ring_key_taken" {
         explanation: "The ring's `key` is not set, and the default key holds a ring with another name, probably that \
             of another service. This node does not join that ring, and its lookups fail as in an empty ring. Instances \
-            of dskit and of Annulus 0.1.6 announce no name.",
+            of dskit announce no name.",
         remedy: "Give the ring its own `key`. To share the other ring, use its name or write its key. If the other \
             service is gone, remove its entries with `annulus ring forget` or `annulus partitions forget`, and restart \
             this node.",

@@ -41,7 +41,7 @@ pub(super) fn fleet(members: &[Arc<Member>], own: &NodeName) -> Fleet {
         };
         fleet.lacks_keyless |= !trailer.keyless_tombstones;
         fleet.is_observer |= is_own && trailer.observer;
-        fleet.is_bystander |= is_own && (trailer.observer || !trailer.pages);
+        fleet.is_bystander |= is_own && (trailer.observer || !trailer.own_types);
         if trailer.own_types && !trailer.observer {
             fleet.lacks_gossip_primary &= trailer.removals.is_some_and(|window| window.central_primary);
             fleet.durable_holders.extend(disk.map(|disk| disk.node));

@@ -76,11 +76,10 @@ pub(crate) fn peers(members: &[Arc<Member>], local: &NodeName) -> Arc<[Peer]> {
     });
 
     let peer = |member: &Arc<Member>| {
-        // A member that announces only the compact encoding holds values too, but is too old to transfer them.
-        let holds_values = |trailer: &Trailer| (trailer.own_types || trailer.compact) && !trailer.observer;
+        let holds_values = |trailer: &Trailer| trailer.own_types && !trailer.observer;
         let trailer = Trailer::of(&member.announced).filter(holds_values)?;
         let durable = trailer.durable.map(|durable| durable.node);
-        Some(Peer { name: member.name.clone(), pages: trailer.pages, compact: trailer.compact, durable })
+        Some(Peer { name: member.name.clone(), compact: trailer.compact, durable })
     };
     live.into_iter().filter_map(peer).collect()
 }

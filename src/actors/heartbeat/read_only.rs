@@ -95,7 +95,7 @@ fn path(config: &Config, ring: &RingConfig) -> Option<PathBuf> {
         let tokens = Path::new(&ring.tokens_file_path);
         let beside_link = state_file::with_suffix(tokens, ".read-only");
         let beside_target = state_file::with_suffix(&state_file::location(tokens), ".read-only");
-        // Stored data of 0.1.6 has the flag beside a symbolic link.
+        // Stored data of format 8 has the flag beside a symbolic link.
         return Some(if beside_link.symlink_metadata().is_ok() { beside_link } else { beside_target });
     }
     state_file::of_ring(&config.node.data_dir, &ring.name, "read-only")

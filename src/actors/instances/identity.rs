@@ -16,20 +16,15 @@ impl RingKey {
     /// Returns the number that a greeting to an instance carries.
     ///
     /// Two fleets can have the same ring, ids and tokens, start in the same second, and get each other's addresses.
-    /// Their entries still differ in their [identity](Instance::IDENTITY_FEATURE), unless 0.1.6 wrote them.
+    /// Their entries still differ in their [identity](Instance::IDENTITY_FEATURE), which old stored entries lack.
     pub(super) fn digest(&self, id: &str, entry: &Instance) -> u64 {
-        let identity = entry.versions.get(&Instance::IDENTITY_FEATURE).copied();
-        self.digest_without_identity(id, entry) ^ identity.unwrap_or(0)
-    }
-
-    /// Returns the number that a greeting of 0.1.6 carries, or one for an entry that 0.1.6 wrote.
-    pub(super) fn digest_without_identity(&self, id: &str, entry: &Instance) -> u64 {
         let mut hash = self.hash(id);
         hash.update(entry.registered_timestamp.to_be_bytes());
         for token in entry.tokens.iter() {
             hash.update(token.to_be_bytes());
         }
-        truncate(hash)
+        let identity = entry.versions.get(&Instance::IDENTITY_FEATURE).copied();
+        truncate(hash) ^ identity.unwrap_or(0)
     }
 
     /// Returns the number that a greeting to a member of replicated rows carries. It depends on no entry of the ring.

@@ -36,8 +36,7 @@ impl Service for Port {
             return Ok(());
         }
         let Registration { id, addr, lifecycle, .. } = &self.instance;
-        let digests = |entry: &Instance| [self.key.digest(id, entry), self.key.digest_without_identity(id, entry)];
-        let is_wanted = |entry: &Instance| *entry.addr == **addr && digests(entry).contains(&wanted);
+        let is_wanted = |entry: &Instance| *entry.addr == **addr && self.key.digest(id, entry) == wanted;
         let kept = lifecycle.lock().as_ref().map(|durable| durable.entry().clone());
         let ring = self.ring.snapshot.load_full();
         if kept.iter().chain(ring.desc().instances.get(id.as_str())).any(is_wanted) {

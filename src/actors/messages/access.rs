@@ -1,7 +1,7 @@
 //! Decides with which peers a table or an actor exchanges messages, and performs both sides of the greeting.
 //!
 //! A client with gossip keys begins a [handshake](super::noise) in its greeting, and a server with keys completes it. A
-//! server without keys, or of 0.1.6, ignores it and sends an empty reply. Each side then decides for itself whether it
+//! server without keys ignores it and sends an empty reply. Each side then decides for itself whether it
 //! continues in plaintext.
 
 use std::future::pending;
@@ -29,13 +29,10 @@ const OTHER_KEY: Fault = Fault::fixed(
 const CLIENT_WITHOUT_KEY: Fault = Fault::fixed(
     Kind::Refused,
     "the port requires a gossip key, and the sender used none. Check the sender's memberlist.encryption_keys and \
-     gossip_verify_outgoing. While senders run 0.1.6, call allow_unauthenticated on the port's node",
+     gossip_verify_outgoing",
 );
-const SERVER_WITHOUT_KEY: Fault = Fault::fixed(
-    Kind::Refused,
-    "the port did not prove a gossip key. Check memberlist.encryption_keys on its node. While that node runs 0.1.6, \
-     call allow_unauthenticated on the sender",
-);
+const SERVER_WITHOUT_KEY: Fault =
+    Fault::fixed(Kind::Refused, "the port did not prove a gossip key. Check memberlist.encryption_keys on its node");
 
 /// The node's sockets, with the settings of one table or actor.
 #[derive(Clone)]

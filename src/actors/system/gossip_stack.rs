@@ -182,7 +182,6 @@ pub(super) fn start_gossip(
         removals,
         durable: config.has_disk().then(|| Durable::new(&config.node.id)),
         may_lack_values: config.kv.is_multi(),
-        confirms_absence: compact,
         keyless_tombstones: own_types,
         announcements: config.memberlist.compact_gossip,
         ring_settings,

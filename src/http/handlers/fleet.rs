@@ -84,7 +84,7 @@ pub(crate) async fn fleet(call: Call) -> Result<Response, ApiError> {
     }
     let mut response = serde_json::json!(fleet);
     for (index, stores) in stores.iter().enumerate() {
-        store_fields::complete(&call, &mut response["nodes"][index]["summary"], stores);
+        store_fields::complete(&mut response["nodes"][index]["summary"], stores);
     }
     Ok(json(&response))
 }

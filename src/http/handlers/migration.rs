@@ -213,7 +213,7 @@ async fn guide_response(call: &Call) -> Result<Response, ApiError> {
 
 pub(crate) async fn lead(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&["strict"])?;
-    // Clients send `strict=true`, because a node of release 0.1.6 is strict only on request.
+    // The command of 0.2.0 sends `strict=true`.
     if call.parameter("strict").is_some() && !call.flag("strict")? {
         return Err(ApiError::bad_request(
             "strict=false is not supported, because the seal cannot be undone. Omit the parameter, and order flipped, \

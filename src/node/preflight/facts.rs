@@ -1,11 +1,10 @@
 //! Facts about a node that the verdict on a fleet compares.
 //!
-//! The facts travel as gates that are always open, because nodes and commands of release 0.1.6 read them from there.
+//! The facts travel as gates that are always open, and nodes and commands of 0.2.0 read them from there too.
 //! The gates' reasons are parsed, and must therefore not be reworded.
 
-use annulus_core::kv::StoreName;
 use annulus_core::migration::Gate;
-use annulus_core::migration::gate_table::{RUNTIME, STORES};
+use annulus_core::migration::gate_table::RUNTIME;
 
 const RUNTIME_PREFIX: &str = "loaded content ";
 
@@ -39,18 +38,9 @@ impl RuntimeContent {
     }
 
     pub(super) fn to_gate(&self) -> Gate {
-        open_gate(RUNTIME, format!("{RUNTIME_PREFIX}{}", self.hash))
+        let reason = format!("{RUNTIME_PREFIX}{}", self.hash);
+        Gate { name: RUNTIME.into(), open: true, reason, objection: None, warning: None }
     }
-}
-
-/// Returns the gate that names a node's two stores, in alphabetical order. 0.1.6 compares it, because it sees only
-/// placeholders for custom stores in the other fields.
-pub(super) fn stores_gate(one: StoreName, other: StoreName) -> Gate {
-    open_gate(STORES, format!("{} and {}", one.min(other), one.max(other)))
-}
-
-fn open_gate(name: &'static str, reason: String) -> Gate {
-    Gate { name: name.into(), open: true, reason, objection: None, warning: None }
 }
 
 #[cfg(test)]
@@ -60,11 +50,10 @@ mod tests {
     #[test]
     fn facts_travel_as_the_sentences_that_other_nodes_parse() {
         let content = RuntimeContent { hash: "00ff".to_owned() };
-        let [redis, postgres] = ["redis", "postgres"].map(|name| name.parse().expect("a valid name"));
-        let gates = [content.to_gate(), stores_gate(redis, postgres)];
+        let gates = [content.to_gate()];
 
         let written = gates.each_ref().map(|gate| format!("{}: {}", gate.name, gate.reason));
-        assert_eq!(written, ["runtime: loaded content 00ff", "stores: postgres and redis"]);
+        assert_eq!(written, ["runtime: loaded content 00ff"]);
         assert!(gates.iter().all(|gate| gate.open));
 
         let expected = Facts { is_observer: false, runtime_content: Some(content) };

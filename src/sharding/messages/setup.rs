@@ -26,7 +26,7 @@ impl ShardingBuilder {
         self
     }
 
-    /// Exchanges messages also with peers that prove neither a gossip key nor a certificate, such as nodes of 0.1.6.
+    /// Exchanges messages also with peers that prove neither a gossip key nor a certificate.
     /// Any program that reaches the port may then be able to send messages and to read states. Connections between
     /// nodes that have the key are still encrypted.
     ///

@@ -90,12 +90,12 @@ async fn a_request_without_hops_left_is_served_once_its_owner_has_left() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_from_the_last_release_are_served() {
+async fn a_target_counts_only_for_its_own_hop() {
     let owner = host("b", &Memory::new(), true, 1).await;
     await_instances(&owner.node, 1).await;
     let target = ("x-annulus-target", "hop=1,instance=1,ring=1,later=1");
     assert_eq!(post(&owner.address, 7, &[("x-annulus-hops", "1"), target]).await.0, 503);
-    // 0.1.6 names no target, and passes on the one that it has received.
+    // A server without a layer names no target, or passes on the one that it has received.
     assert_eq!(post(&owner.address, 7, &[("x-annulus-hops", "1")]).await.0, 200);
     assert_eq!(post(&owner.address, 7, &[("x-annulus-hops", "2"), target]).await.0, 200);
 }

@@ -224,9 +224,8 @@ async fn first(client: &Client, selectors: &[CanarySelector]) -> anyhow::Result<
     Ok(picked)
 }
 
-/// Sends an order. A node of release 0.1.6 needs `strict` to reject one that skips the flip or the seal.
 async fn send_order(client: &Client, order: &GuideOrder) -> anyhow::Result<ApiResponse<GuideStatus>> {
-    client.request(Method::POST, &format!("{PATH}?strict=true"), Some(serde_json::to_string(order)?)).await
+    client.request(Method::POST, PATH, Some(serde_json::to_string(order)?)).await
 }
 
 /// A command's JSON output, extended with the suggested next commands.

@@ -152,9 +152,8 @@ impl Resolver<'_> {
             let mut body = json!({ "key": key, "keep": keep, "discard": keep.is_none(), "dry_run": dry_run });
             match confirmed.map(|digests| digests.get(key)) {
                 Some(None) => return (key, Err(anyhow::anyhow!("no plan was shown for {}", escape(key)))),
-                // A node of 0.1.6 sends no digest, and rejects the field.
-                Some(Some(digest)) if !digest.is_empty() => body["if_digest"] = digest.as_str().into(),
-                _ => {}
+                Some(Some(digest)) => body["if_digest"] = digest.as_str().into(),
+                None => {}
             }
             (key, send(client, body.to_string(), retries).await)
         });

@@ -71,7 +71,7 @@ fn the_check_and_the_agent_give_the_same_error_for_unprotected_gossip() {
     let [checked, started] = [&["config", "check"][..], &["agent"]].map(|command| run(command, "bind_port: 0"));
     assert_eq!((checked.status.code(), started.status.code()), (Some(1), Some(1)));
     let error = String::from_utf8(checked.stderr).unwrap();
-    let errors: Vec<_> = error.lines().filter(|line| !line.starts_with("before an upgrade")).collect();
+    let errors: Vec<_> = error.lines().collect();
     assert!(errors.len() == 1 && errors[0].starts_with("memberlist.encryption_keys: "), "{error}");
     assert!(String::from_utf8_lossy(&started.stderr).contains(errors[0]), "{started:?}");
     assert!(run(&["config", "check"], "cluster_label: '', gossip_verify_incoming: false").status.success());
@@ -455,30 +455,4 @@ mod slow {
             assert_refused(&format!("{node}{rest}\n"), key, part);
         }
     }
-}
-
-#[test]
-fn check_names_each_step_of_an_upgrade_until_it_is_taken() {
-    let consul = "kv: { store: consul, prefix: prod/, consul: { host: '10.0.0.9:8500' } }";
-    let two_stores = "kv: { store: multi, consul: { host: '10.0.0.9:8500' }, multi: { keep_tombstones: true } }";
-    let cases = [
-        ("", "memberlist.durable", "memberlist.durable=false"),
-        ("node: { id: n1, data_dir: '$DIR' }", "memberlist.durable", "memberlist.durable=true"),
-        ("http: { listen: '0.0.0.0:8080' }", "http.protect_values", "http.protect_values=false"),
-        ("rings: [{ name: orders }]", "rings[0].key", "rings.0.key=ring"),
-        ("", "memberlist.encryption_keys", "memberlist.gossip_verify_incoming=false"),
-        (consul, "kv.root", "kv.root="),
-        (two_stores, "kv.multi.keep_tombstones", "kv.multi.keep_tombstones=false"),
-    ];
-    for (settings, key, step) in cases {
-        let text = if settings.starts_with("node") { settings.to_owned() } else { format!("{NODE}{settings}") };
-        let before = check(&text);
-        assert_eq!(before.reasons("upgrade_steps", key).len(), 1, "{settings}: {}", before.stderr);
-        assert!(before.stderr.contains(&format!("before an upgrade from 0.1.6: {key}: ")), "{}", before.stderr);
-
-        let after = check_with(&text, &[], &["--set", step]);
-        assert!(after.ok && after.reasons("upgrade_steps", key).is_empty(), "{settings}: {}", after.stderr);
-    }
-    let networks = check(&format!("{NODE}memberlist: {{ cidrs_allowed: [10.0.0.0/8] }}"));
-    assert_eq!(networks.reasons("upgrade_steps", "memberlist.cidrs_allowed").len(), 1);
 }

@@ -36,7 +36,6 @@ mod respond;
 mod review;
 mod round;
 mod status;
-mod too_old;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -400,7 +399,7 @@ impl Transfers {
         self.peers = store.peers.clone();
         self.live = self.peers.iter().map(Peer::node).chain([own_node(&self.name, self.disk.as_ref())]).collect();
         self.failures.retain(&self.peers);
-        self.questions.retain(|_, question| store.peer(&question.peer).is_some_and(|peer| peer.pages));
+        self.questions.retain(|_, question| store.peer(&question.peer).is_some());
         self.replicas.values_mut().for_each(|replica| replica.peers_changed(&self.peers));
     }
 

@@ -134,9 +134,6 @@ gates! {
         "Check the network and the clocks";
     RUNTIME = "runtime", Fleet, &[],
         "The node has loaded its runtime file. The reason identifies the content, for `agreement`", "None needed";
-    STORES = "stores", Fleet, &[],
-        "The node has a custom store. The reason names its two stores, for `agreement`. Other nodes do not have this \
-        gate", "None needed";
     AGREEMENT = "agreement", Fleet, &[Flip],
         "The nodes have the same stores. Unless they are at stage `shadow`, they also have the same primary, rings \
         and runtime file content", "Give all nodes the same settings";

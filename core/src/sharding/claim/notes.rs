@@ -48,11 +48,11 @@ const DROPPED_RATE_BITS: u32 = 31 - RATE_BITS;
 
 /// The flags in the order of their numbers. Only append to this list.
 const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
-    |notes| &mut notes.current,
+    |notes| &mut notes.unused[0],
     |notes| &mut notes.recovering,
     |notes| &mut notes.failing,
     |notes| &mut notes.joining,
-    |notes| &mut notes.established,
+    |notes| &mut notes.unused[1],
     |notes| &mut notes.wrong_store,
     |notes| &mut notes.stores.in_second,
     |notes| &mut notes.stores.searching,
@@ -62,7 +62,7 @@ const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
     |notes| &mut notes.port.probes,
     |notes| &mut notes.port.blocked,
     |notes| &mut notes.port.pins,
-    |notes| &mut notes.paces,
+    |notes| &mut notes.unused[2],
     |notes| &mut notes.leaving,
     |notes| &mut notes.catching_up,
     |notes| &mut notes.caught_up,
@@ -76,20 +76,16 @@ const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
 pub(in crate::sharding) struct Notes {
     /// The shards that ended on the participant without an orderly stop.
     pub(in crate::sharding) unclean: BTreeSet<u32>,
-    /// Always set. Only 0.1.6 reads it, before it trusts `failing` or hands a leased shard off without a common view.
-    pub(in crate::sharding) current: bool,
+    /// Flags without a meaning, which stored claims and peers of 0.2.0 have.
+    pub(in crate::sharding) unused: [bool; 3],
     /// The participant's previous process crashed a short time ago.
     pub(in crate::sharding) recovering: bool,
     /// The participant's latest attempts to load shards have all failed.
     pub(in crate::sharding) failing: bool,
     /// The participant does not know yet whether it shares its peers' lease store.
     pub(in crate::sharding) joining: bool,
-    /// The participant has leases and is not `joining`. Only 0.1.6 reads it, before it relies on `answers`.
-    pub(in crate::sharding) established: bool,
     /// The participant refuses to join, because its lease store does not hold the current table.
     pub(in crate::sharding) wrong_store: bool,
-    /// The participant has a message port. Only 0.1.6 reads it, before it requests a state in chunks.
-    pub(in crate::sharding) paces: bool,
     /// The participant has a message port and is leaving, as opposed to being drained.
     pub(in crate::sharding) leaving: bool,
     /// The participant is in its first catch-up on values. It accepts shards if no peer that has `caught_up` does.
@@ -342,11 +338,11 @@ mod tests {
     #[test]
     fn each_field_has_its_released_numbers() {
         assert_numbers(&[3, 16_383], |notes| notes.unclean = [3, MAX_SHARDS - 1].into());
-        assert_numbers(&[0x1_0000], |notes| notes.current = true);
+        assert_numbers(&[0x1_0000], |notes| notes.unused[0] = true);
         assert_numbers(&[0x1_0001], |notes| notes.recovering = true);
         assert_numbers(&[0x1_0002], |notes| notes.failing = true);
         assert_numbers(&[0x1_0003], |notes| notes.joining = true);
-        assert_numbers(&[0x1_0004], |notes| notes.established = true);
+        assert_numbers(&[0x1_0004], |notes| notes.unused[1] = true);
         assert_numbers(&[0x1_0005], |notes| notes.wrong_store = true);
         assert_numbers(&[0x1_0006], |notes| notes.stores.in_second = true);
         assert_numbers(&[0x1_0007], |notes| notes.stores.searching = true);

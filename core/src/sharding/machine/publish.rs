@@ -156,8 +156,6 @@ impl ShardMachine {
         let unclean = (0..).zip(&self.slots).filter(|(_, slot)| slot.unclean).map(|(shard, _)| shard);
         let notes = Notes {
             unclean: unclean.collect(),
-            current: true,
-            paces: self.config.message_port.is_some(),
             leaving: self.config.message_port.is_some() && self.leaving_since.is_some(),
             recovering: self.is_recovering(),
             catching_up: self.is_catching_up() && !self.is_departing(),

@@ -102,7 +102,6 @@ impl ShardMachine {
         Notes {
             stores: self.own_lease_stores(leases),
             joining: leases.is_joining(),
-            established: !leases.is_joining(),
             wrong_store: leases.has_wrong_store(),
             queries: probed.map(|witness| query_id(self.config.incarnation, witness.session)).collect(),
             answers: leases.answers.ready().collect(),

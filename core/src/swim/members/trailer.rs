@@ -19,8 +19,8 @@ use crate::wire::{MAX_META, ProcessTag};
 /// entry except the API address and the ring settings.
 pub const MAX_APPLICATION_META: usize = MAX_META - MAX_PLACE_LEN - RESERVED_LEN - FOOTER_LEN;
 
-/// Space for the entries that peers depend on. They need 45 bytes. With the longest `http.advertise`, that is the
-/// most that a trailer can hold, so further entries displace such an address.
+/// Space for the entries that peers depend on. They need 43 bytes. With the longest `http.advertise`, a trailer can
+/// hold 45, so further entries displace such an address.
 const RESERVED_LEN: usize = 49;
 
 /// The marker that ends a trailer.
@@ -63,8 +63,7 @@ const DURABLE: u8 = 11;
 /// The entry type for [`Trailer::may_lack_values`]. It has no value.
 const MAY_LACK_VALUES: u8 = 12;
 
-/// The entry type for [`Trailer::confirms_absence`]. It has no value.
-const CONFIRMS_ABSENCE: u8 = 13;
+// Do not assign 13, which nodes of 0.2.0 send.
 
 /// The entry type for [`Trailer::keyless_tombstones`]. It has no value.
 const KEYLESS_TOMBSTONES: u8 = 14;
@@ -129,7 +128,8 @@ pub struct Trailer {
     /// Whether the node supports Annulus-only value types. See
     /// [`Codec::is_known_to_others`](crate::kv::Codec::is_known_to_others).
     pub own_types: bool,
-    /// Whether the node [transfers values in pages](crate::kv::gossip::transfer).
+    /// Whether the node [transfers values in pages](crate::kv::gossip::transfer). That follows from `own_types`, but
+    /// peers of 0.2.0 wait for a member that does not announce it.
     pub pages: bool,
     /// Whether the node is an observer, which writes to no store. Implies `own_types`.
     pub observer: bool,
@@ -143,8 +143,6 @@ pub struct Trailer {
     pub durable: Option<Durable>,
     /// Whether the node has two stores, and has neither finished a restore nor found that it needs none.
     pub may_lack_values: bool,
-    /// Whether the node confirms on request that it does not have a key. Only peers that run 0.1.6 check it.
-    pub confirms_absence: bool,
     /// Whether the node stores the tombstones of entries whose key it does not have.
     pub keyless_tombstones: bool,
     /// Whether the node accepts announcements in place of updates, and responds to requests for those that it announces.
@@ -168,7 +166,6 @@ impl Trailer {
                 COMPACT => trailer.compact = true,
                 PAGES => trailer.pages = true,
                 MAY_LACK_VALUES => trailer.may_lack_values = true,
-                CONFIRMS_ABSENCE => trailer.confirms_absence = true,
                 KEYLESS_TOMBSTONES => trailer.keyless_tombstones = true,
                 ANNOUNCEMENTS => trailer.announcements = true,
                 OWN_TYPES => trailer.own_types = true,
@@ -207,7 +204,7 @@ impl Trailer {
         let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8), self.level.0];
         let removals = self.removals.map(RemovalWindow::encode).unwrap_or_default();
         let durable = self.durable.map(Durable::encode).unwrap_or_default();
-        let all: [(u8, &[u8], bool); 15] = [
+        let all: [(u8, &[u8], bool); 14] = [
             (PREFIX_LEN, &front_len, has_front),
             (TAG, self.tag.as_ref().map(ProcessTag::as_bytes).unwrap_or_default(), self.tag.is_some()),
             (OWN_TYPES, &[], self.own_types && !self.observer),
@@ -218,7 +215,6 @@ impl Trailer {
             (REMOVALS, &removals, self.removals.is_some()),
             (DURABLE, &durable, self.durable.is_some()),
             (MAY_LACK_VALUES, &[], self.may_lack_values),
-            (CONFIRMS_ABSENCE, &[], self.confirms_absence),
             (KEYLESS_TOMBSTONES, &[], self.keyless_tombstones),
             (ANNOUNCEMENTS, &[], self.announcements),
             // These come last, because their length varies and peers treat a missing one as unknown.
@@ -385,7 +381,6 @@ mod tests {
             removals: Some(RemovalWindow::new(1)),
             durable: Some(Durable::new("node-1")),
             may_lack_values: true,
-            confirms_absence: true,
             keyless_tombstones: true,
             announcements: true,
             front: Place { zone: &zone, role: NodeRole::Bridge }.encode().unwrap(),

@@ -6,7 +6,7 @@
 //! In a packet, the other 31 bits are XORed with the CRC-32 of all that follows. A damaged packet then has a wrong tag, so
 //! it needs no checksum layer. Without that saving, tags would add a fifth to the traffic of an idle cluster.
 //!
-//! To other programs, this is a label header of length zero. memberlist and Annulus 0.1.6 drop such traffic even while
+//! To other programs, this is a label header of length zero. memberlist drops such traffic even while
 //! they accept any label, and do not report it as another cluster's.
 //!
 //! A tag guards against accidents, so it is not authenticated. One encrypted packet can therefore go to several members.

@@ -78,7 +78,7 @@ async fn leave_consul(store: &str, leases: &str, settings: &str, arguments: &[&s
     fleet.restart(0..MAX_NODES).await;
     for goal in ["flipped", "sealed", "clean"] {
         println!("migrating to {goal}");
-        clients.api(0, Method::POST, "migration/guide?strict=true", Some(json!({ "goal": goal }))).await;
+        clients.api(0, Method::POST, "migration/guide", Some(json!({ "goal": goal }))).await;
         fleet.wait_for("migration/guide", |guide| guide["epoch"]["stage"] == goal && guide["leads"] == false).await;
     }
     let tables =

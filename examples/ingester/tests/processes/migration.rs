@@ -111,7 +111,7 @@ impl Fleet {
     async fn guide(&self, order: Value) {
         println!("{order}");
         let path = "annulus/api/v1/migration/guide";
-        self.clients.call(QUERIER, Method::POST, &format!("{path}?strict=true"), order.clone()).await.unwrap();
+        self.clients.call(QUERIER, Method::POST, path, order.clone()).await.unwrap();
         for process in FIRST {
             let is_reached = |guide: &Value| {
                 guide["epoch"]["stage"] == order["goal"] && guide["epoch"]["step"] == "rest" && guide["leads"] == false

@@ -6,8 +6,7 @@ use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::node::Node;
 
-/// The header that marks a condition as local. Unlike a query parameter, it is ignored by 0.1.6, so a client can send
-/// it during an upgrade.
+/// The header that marks a condition as local.
 const HEADER: &str = "annulus-condition";
 
 const REMEDY: &str = "To check only this node's copy, send the header `Annulus-Condition: local`, or pass --local to \

@@ -41,7 +41,7 @@ pub struct Record {
 struct Holding {
     /// A time at which the scope had keys, or at which a process started without them.
     unix_millis: i64,
-    /// Stored data of format 5 records a loss here. Release 0.1.6 requires the field.
+    /// Stored data of format 5 records a loss here.
     lost: bool,
     copies: Option<Copies>,
 }

@@ -216,7 +216,7 @@ impl Repair<'_> {
             self.digests.stalest(|key| state.entries.get(key)?.open(), now.unix_secs(), MAX_STALE_HEARTBEATS)
         };
         let Some(from) = self.config.node.clone() else { return };
-        self.fallback.await_reply(self.peers, now.mono);
+        self.fallback.start_reply_timer(self.peers, now.mono);
         let message = Compact { from, body: CompactMessage::Compare { sum: self.digests.sum, stale } }.encode();
         self.contents.lock().outputs.push_back(Output::Send(Outbound::ToRandomPeer(message)));
     }
@@ -274,7 +274,7 @@ impl Repair<'_> {
         let differences = others.len() + remote.len().saturating_sub(map_sizes.len());
         let other_bytes = self.contents.lock().bytes.saturating_sub(map_sizes.iter().sum());
         let is_bulky = differences.saturating_mul(other_bytes / self.digests.len().max(1)) > MAX_REPAIR_BYTES;
-        if is_bulky && Peer::find(self.peers, with).is_some_and(|peer| peer.pages) {
+        if is_bulky && Peer::find(self.peers, with).is_some() {
             return self.repair_over_streams(Some(with));
         }
 

@@ -52,14 +52,14 @@ impl Fallback {
     }
 
     /// Starts the wait for a reply to a comparison, if some peer can send one.
-    pub(crate) fn await_reply(&mut self, peers: &[Peer], now: Instant) {
+    pub(crate) fn start_reply_timer(&mut self, peers: &[Peer], now: Instant) {
         let is_expected = peers.iter().any(|peer| peer.compact);
         self.reply_due = is_expected.then(|| self.reply_due.unwrap_or(now + REPLY_TIMEOUT));
     }
 
     /// Requests a transfer with the member `with`, or with the next in turn.
     pub(crate) fn request_transfer(&mut self, peers: &[Peer], with: Option<&NodeName>) {
-        let is_wanted = |peer: &&Peer| peer.pages && with.is_none_or(|name| peer.name == *name);
+        let is_wanted = |peer: &&Peer| with.is_none_or(|name| peer.name == *name);
         let candidates: Vec<&Peer> = peers.iter().filter(is_wanted).collect();
         if let Some(peer) = candidates.get(self.turn % candidates.len().max(1)) {
             self.transfer_with = Some(peer.name.clone());
@@ -94,19 +94,17 @@ impl Repair<'_> {
         if self.fallback.unanswered >= MAX_UNANSWERED {
             self.fallback.unanswered = 0;
             self.repair_over_streams(None);
-            // A push/pull with a member without pages can take 20 MiB, so it keeps the pace of idle comparisons.
-            if !self.peers.iter().all(|peer| peer.pages) {
-                return;
-            }
         }
         self.comparison.at = Some(now);
     }
 
     /// Records that a peer's checksum is off by `difference`. Returns whether to send it a sketch.
     pub(crate) fn checksum_differs(&mut self, from: &NodeName, difference: u64) -> bool {
-        let Some(pages) = Peer::find(self.peers, from).map(|peer| peer.pages) else { return true };
+        if Peer::find(self.peers, from).is_none() {
+            return true;
+        }
         let repeats = self.fallback.checksums.record(from, difference);
-        if pages && repeats >= REPEATS_BEFORE_STREAMS && repeats.is_power_of_two() {
+        if repeats >= REPEATS_BEFORE_STREAMS && repeats.is_power_of_two() {
             self.repair_over_streams(Some(from));
         }
         repeats <= REPEATS_BEFORE_BACKOFF || repeats.is_power_of_two()

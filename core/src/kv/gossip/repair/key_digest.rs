@@ -1,8 +1,8 @@
 //! The digest of a key that is not a ring.
 //!
 //! It is normally a hash of the encoded value. A large map has the [sum of its entries' digests](EntrySum) instead, so
-//! that a write costs only the hashing of its own entries. Members of 0.1.6 do not know those sums, so no node uses
-//! them while such a member is alive.
+//! that a write costs only the hashing of its own entries. Nodes use those sums only while every member that
+//! holds values has a process tag.
 
 use std::sync::Arc;
 
@@ -61,14 +61,14 @@ impl Repair<'_> {
     /// Computes the digest of a key whose current version is `slot`. Returns the bytes that count towards the budget.
     pub(crate) fn update_digest(&mut self, key: &Arc<str>, mut slot: Option<Slot>) -> usize {
         let earlier = self.digests.entry_sums.remove(key);
-        let parts = [slot.as_mut().and_then(|slot| self.stored_digest(slot, earlier)), self.keyless_digest(key)];
+        let parts = [slot.as_mut().and_then(|slot| self.digest_with_cutoff(slot, earlier)), self.keyless_digest(key)];
         let digest = parts.iter().flatten().map(|part| part.digest).fold(0, u64::wrapping_add);
         let old = self.contents.lock().entries.replace_digest(key, slot.as_ref(), digest);
         self.digests.reindex(key, old, digest);
         parts.iter().flatten().map(|part| part.hashed_bytes.max(MIN_KEY_BYTES)).sum()
     }
 
-    fn stored_digest(&mut self, slot: &mut Slot, earlier: Option<EntrySum>) -> Option<PartDigest> {
+    fn digest_with_cutoff(&mut self, slot: &mut Slot, earlier: Option<EntrySum>) -> Option<PartDigest> {
         let content = self.content_digest(slot, earlier)?;
         // A node that missed a recreation with equal content must learn of it, or its writes would be discarded.
         // A member that merges old content has no cutoff, so its digest would never match one that includes it.

@@ -94,7 +94,7 @@ impl Repair<'_> {
     /// Sends a whole key. A large one goes in a transfer, which has only one page in flight.
     fn send_whole(&mut self, now: Now, to: &NodeName, key: &str) {
         let is_large = |slot: Slot| slot.route().holds_values() && slot.whole_size() > MAX_REPAIR_BYTES / MAX_OUTLINES;
-        if self.contents.slot(key).is_some_and(is_large) && Peer::find(self.peers, to).is_some_and(|peer| peer.pages) {
+        if self.contents.slot(key).is_some_and(is_large) && Peer::find(self.peers, to).is_some() {
             self.fallback.request_transfer(self.peers, Some(to));
         } else {
             self.sender.send_pairs(now, to, Vec::from_iter(self.sender.shared_pair(key)), true);

@@ -89,7 +89,7 @@ impl GossipStore {
         if self.repetition.due.is_none_or(|due| due > now.mono) {
             return;
         }
-        if self.merging_peers == MergingPeers::None && self.peers.iter().all(|peer| peer.pages) {
+        if self.merging_peers == MergingPeers::None {
             self.repetition = Repetition::default();
             return self.fallback.request_transfer(&self.peers, None);
         }

@@ -10,9 +10,6 @@ use crate::wire::{NodeName, node_checksum};
 pub struct Peer {
     /// The member's name.
     pub name: NodeName,
-    /// Whether the member [transfers values in pages](crate::kv::gossip::transfer). A member that does not
-    /// announce this is too old to catch up from.
-    pub pages: bool,
     /// Whether the member supports the compact encoding.
     pub compact: bool,
     /// The checksum of its node id, if the member has a disk.

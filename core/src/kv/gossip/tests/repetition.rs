@@ -10,7 +10,7 @@ const MAX_SLICE: usize = 256;
 const RECORD: &str = "shards";
 
 /// Returns a store that has just written many values, a large one and a record, and then meets its first peer.
-fn freshly_written(now: Now, pages: bool) -> GossipStore {
+fn freshly_written(now: Now) -> GossipStore {
     let mut store = store();
     store.codecs.register(RECORD, Arc::new(CborCodec::<Map>::new("annulus.shards")));
     insert(&mut store, now, RECORD, "a", 1);
@@ -19,7 +19,7 @@ fn freshly_written(now: Now, pages: bool) -> GossipStore {
         insert(&mut store, now, &format!("app/{number}"), "a", 1);
     }
     outputs(&mut store);
-    store.set_peers(now.mono, [Peer { name: "peer".into(), pages, compact: true, durable: None }].into());
+    store.set_peers(now.mono, [Peer { name: "peer".into(), compact: true, durable: None }].into());
     store
 }
 
@@ -30,7 +30,7 @@ fn sent_keys(store: &mut GossipStore) -> Vec<String> {
 #[test]
 fn the_first_peer_gets_the_records_and_one_slice_and_then_a_transfer() {
     let now = start();
-    let mut store = freshly_written(now, true);
+    let mut store = freshly_written(now);
     store.rebroadcast_own(now);
     let sent = sent_keys(&mut store);
     assert_eq!(sent[0], RECORD);
@@ -42,9 +42,10 @@ fn the_first_peer_gets_the_records_and_one_slice_and_then_a_transfer() {
 }
 
 #[test]
-fn a_peer_without_transfers_gets_every_value_in_slices() {
+fn a_peer_of_another_program_gets_every_value_in_slices() {
     let mut now = start();
-    let mut store = freshly_written(now, false);
+    let mut store = freshly_written(now);
+    store.set_merging_peers(MergingPeers::Foreign);
     store.rebroadcast_own(now);
     let mut sent = BTreeSet::from_iter(sent_keys(&mut store));
     for _ in 0..4 {
@@ -60,7 +61,7 @@ fn a_peer_without_transfers_gets_every_value_in_slices() {
 #[test]
 fn a_retry_sends_its_change_even_if_the_first_slice_did_not() {
     let now = start();
-    let mut store = freshly_written(now, true);
+    let mut store = freshly_written(now);
     store.rebroadcast_unsent(now);
     assert!(!sent_keys(&mut store).contains(&"app/999".to_owned()));
 

@@ -86,7 +86,7 @@ impl Transfers {
         if std::mem::take(&mut state.doubts.has_news) {
             // Each node's list starts after itself and ends in another zone, so these reach all nodes in few hops.
             let is_chosen = |place: usize| place.is_power_of_two() || place == store.peers.len();
-            let chosen = (1..).zip(store.peers.iter()).filter(|(place, peer)| peer.pages && is_chosen(*place));
+            let chosen = (1..).zip(store.peers.iter()).filter(|(place, _)| is_chosen(*place));
             push.behind.extend(chosen.map(|(_, peer)| peer.name.clone()));
         }
         if state.fleet.current.is_observer {

@@ -14,7 +14,6 @@ pub use self::saving::Saving;
 use super::failures::Failures;
 use super::message::Page;
 use super::pass::{Direction, Lineages, Pass, Position};
-use super::too_old::TooOld;
 use crate::clock::Now;
 use crate::cold::ColdSort as _;
 use crate::kv::codec::Scope;
@@ -54,9 +53,9 @@ pub(super) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// Iterates over the peers that transfer pages, preferred ones first.
+    /// Iterates over the peers, preferred ones first.
     pub(super) fn peers(self) -> impl Iterator<Item = &'a NodeName> {
-        self.store.peers.iter().filter(|peer| peer.pages).map(|peer| &peer.name)
+        self.store.peers.iter().map(|peer| &peer.name)
     }
 
     pub(super) fn failed_attempts(self, peer: &NodeName) -> u32 {
@@ -103,7 +102,6 @@ pub(super) struct Replica {
     pub(super) served_at: Option<Instant>,
     pub(super) delivery: Option<Delivery>,
     pub(super) polling: Polling,
-    pub(super) too_old: TooOld,
     repair_with: Option<NodeName>,
     next_repair: Instant,
     repairs: Repeats,
@@ -126,7 +124,6 @@ impl Replica {
             served_at: None,
             delivery: None,
             polling: Polling::default(),
-            too_old: TooOld::default(),
             repair_with: None,
             next_repair: now,
             repairs: Repeats::default(),
@@ -135,7 +132,7 @@ impl Replica {
 
     /// Returns `true` if the node serves its copy, and has all keys that a member is known to have had.
     pub(super) fn is_complete(&self) -> bool {
-        self.local.is_served() && self.expected.is_none() && self.too_old.missed.is_none()
+        self.local.is_served() && self.expected.is_none()
     }
 
     /// Returns `true` if the replica has work that depends on time.
@@ -148,7 +145,6 @@ impl Replica {
 
     /// Updates the standing, and returns the next transfers.
     pub(super) fn decide(&mut self, view: View<'_>) -> Needs {
-        self.await_too_old(view);
         if self.pass.is_some() || self.too_large.is_some() {
             Needs::default()
         } else if self.is_offloading {
@@ -304,11 +300,9 @@ impl Replica {
     }
 
     pub(super) fn peers_changed(&mut self, peers: &[Peer]) {
-        let paged: Vec<Peer> = peers.iter().filter(|peer| peer.pages).cloned().collect();
-        let is_gone = |name: &NodeName| paged.iter().all(|peer| peer.name != *name);
-        retain_peers(&mut self.copies, &paged);
-        self.repairs.retain(&paged);
-        self.too_old.peers_changed(peers);
+        let is_gone = |name: &NodeName| Peer::find(peers, name).is_none();
+        retain_peers(&mut self.copies, peers);
+        self.repairs.retain(peers);
         self.repair_with.take_if(|peer| is_gone(peer));
         if self.pass.as_ref().is_some_and(|pass| is_gone(&pass.peer)) {
             self.interrupt_pass();

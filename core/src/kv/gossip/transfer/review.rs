@@ -316,9 +316,6 @@ impl Transfers {
     }
 
     fn refusal(&self) -> Option<String> {
-        if let Some(unreached) = self.review.unreached.as_ref().filter(|unreached| unreached.is_too_old) {
-            return Some(unreached.cause.clone());
-        }
         if let Some(shortfall) = self.shortfall() {
             return Some(format!(
                 "{shortfall}. Start or reconnect those members, with their disks. If the disks are gone for good, \

@@ -101,13 +101,12 @@ impl Round {
         self.parts.values().filter(|part| part.error.is_none()).map(|part| &part.peer)
     }
 
-    /// Returns a live peer whose keys this node may lack. One without pages comes first.
+    /// Returns a live peer whose keys this node may lack.
     pub(super) fn unreached(&self, store: &GossipStore) -> Option<Unreached> {
-        let unreached = store.peers.iter().filter_map(|peer| {
+        store.peers.iter().find_map(|peer| {
             let cause = self.parts.get(&peer.name)?.error.clone()?;
-            Some(Unreached { peer: peer.name.clone(), cause, is_too_old: !peer.pages })
-        });
-        unreached.min_by_key(|unreached| !unreached.is_too_old)
+            Some(Unreached { peer: peer.name.clone(), cause })
+        })
     }
 }
 
@@ -115,6 +114,4 @@ impl Round {
 pub(super) struct Unreached {
     pub(super) peer: NodeName,
     pub(super) cause: String,
-    /// Whether the peer has no pages, so that another attempt cannot help.
-    pub(super) is_too_old: bool,
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::replica::{Expected, Replica, Saving, View};
-use super::too_old::{self, without_pages};
 use crate::kv::gossip::durability::report::Standing;
 use crate::kv::gossip::durability::roster::{Holder, Roster};
 use crate::plural::count;
@@ -43,12 +42,11 @@ impl Replica {
         let holders = self.local.roster().map(Roster::holders).unwrap_or_default();
         let disks = ScopeStatus { saving: self.saving(view), holders, ..ScopeStatus::default() };
         if self.local.standing != Standing::CatchingUp {
-            let delays_leave = self.is_offloading.then(|| self.leave_risk(view));
+            let delays_leave = self.is_offloading.then(|| self.leave_risk());
             let incomplete = self.incompleteness(view);
             return ScopeStatus { incomplete, delays_leave, is_shared: self.is_shared, ..disks };
         }
-        let is_stalled = self.too_old.awaited.is_some()
-            || self.too_large.is_some()
+        let is_stalled = self.too_large.is_some()
             || self.local.saved.is_stuck()
             || view.now.mono >= self.progress_at + STALL_TIMEOUT;
         ScopeStatus {
@@ -76,9 +74,6 @@ impl Replica {
         if let Some(peer) = self.unloaded_peer() {
             return format!("waiting for {peer} to load its disk");
         }
-        if let Some(peer) = &self.too_old.awaited {
-            return format!("waiting for {peer}, which is too old to transfer its keys");
-        }
         match &self.expected {
             Some(expected) => format!("interrupted at {} of {}", self.resume.keys, count(expected.keys, "key")),
             None => "looking for a member that has the keys".to_owned(),
@@ -87,9 +82,7 @@ impl Replica {
 
     fn stall(&self, view: View<'_>) -> String {
         let config = &view.store.config;
-        let cause = if let Some(peer) = &self.too_old.awaited {
-            too_old::describe(peer)
-        } else if let Some(peer) = &self.too_large {
+        let cause = if let Some(peer) = &self.too_large {
             format!(
                 "the keys of {peer} exceed this node's memberlist.max_keys ({}) or memberlist.max_bytes ({} bytes). \
                  Raise the limits and restart this node",
@@ -112,13 +105,9 @@ impl Replica {
     }
 
     fn incompleteness(&self, view: View<'_>) -> Option<String> {
-        let cause = if let Some(peer) = self.too_old.find(&view.store.peers) {
-            too_old::describe(peer)
-        } else if let Some(Expected { peer, keys, .. }) = &self.expected {
+        let cause = if let Some(Expected { peer, keys, .. }) = &self.expected {
             let keys = count(*keys, "key");
             format!("{peer} had {keys}, but it stopped before all had arrived, or this node cannot decode some")
-        } else if let Some(peer) = &self.too_old.missed {
-            format!("{peer} was too old to transfer its keys, and no other member had caught up when it stopped")
         } else {
             let peer = self.unreachable.as_ref()?;
             format!("no reachable member had caught up, and requests to {peer} fail: {}", view.failures.of(peer)?.error)
@@ -130,12 +119,10 @@ impl Replica {
         ))
     }
 
-    fn leave_risk(&self, view: View<'_>) -> String {
+    fn leave_risk(&self) -> String {
         let cause = match self.awaited() {
             Some(peer) => format!("{peer} had not received all of them"),
-            None => without_pages(&view.store.peers)
-                .next()
-                .map_or_else(|| "no member confirmed that it has all of them".to_owned(), too_old::describe),
+            None => "no member confirmed that it has all of them".to_owned(),
         };
         format!("keys under {:?} may be lost, because {cause}", self.local.scope.name)
     }

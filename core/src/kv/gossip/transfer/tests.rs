@@ -2,7 +2,6 @@
 
 mod fleet;
 mod maps;
-mod too_old;
 
 use proptest::prelude::*;
 

@@ -198,7 +198,7 @@ impl Run {
 
 /// Returns whether `copy`, of a key that the primary lacks, is an empty value from an earlier use of the new store.
 ///
-/// An empty value that only the old store has is not stale, because the backfill of 0.1.6 does not copy those.
+/// An empty value that only the old store has is not stale, because it may be waiting for the backfill.
 fn is_stale_and_empty(shared: &Shared, copy: &Value, now: Now) -> bool {
     let is_before_flip = shared.durable.mirror && shared.durable.primary == Side::A;
     is_before_flip && live(Some(copy), now).is_none() && undecodable::entries_of(copy).is_none()

@@ -129,8 +129,7 @@ impl LocalCopy {
             has_keys: copy.summary.keys > 0,
             is_pulled: copy.merged || (view.is_given_up)(name),
         });
-        let is_silent =
-            |peer: &Peer| peer.pages && !view.copies.contains_key(&peer.name) && !(view.is_given_up)(&peer.name);
+        let is_silent = |peer: &Peer| !view.copies.contains_key(&peer.name) && !(view.is_given_up)(&peer.name);
         let config = &view.store.config;
         let members = view.store.peers.iter().filter_map(|peer| peer.durable).chain([disk.node]);
         let of_peers = view.copies.values().filter_map(|copy| copy.report.unloaded.as_ref()?.writer);

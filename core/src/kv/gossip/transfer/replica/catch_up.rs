@@ -50,13 +50,9 @@ impl Replica {
         // Failures from before this catch-up do not count.
         let failures = silent.iter().filter_map(|peer| view.failures.of(peer));
         let mut failing_for = failures.map(|failure| view.since(failure.since.max(self.progress_at)));
-        if self.too_old.awaited.is_some() || failing_for.any(|time| time < UNREACHABLE_AFTER) {
+        if failing_for.any(|time| time < UNREACHABLE_AFTER) {
             return needs;
         }
-
-        // A member that has gained pages has delivered its keys, unless it has lost them in a restart.
-        let has_delivered = |copy: &PeerCopy| copy.is_served() && copy.summary.keys > 0;
-        self.too_old.missed.take_if(|peer| self.copies.get(peer).is_some_and(has_delivered));
 
         let has_type = |copy: &PeerCopy| copy.summary.standing() != Standing::Unregistered;
         let is_checked = silent.is_empty() && self.copies.values().any(has_type);
@@ -78,9 +74,7 @@ impl Replica {
             return Needs { pass, ..Needs::default() };
         }
         let has_waited = keys > 0 || !view.awaits_summaries || view.since(self.progress_at) >= EMPTY_SOURCE_WAIT;
-        // A source that is found only after the member has stopped may have waited for it too, and lack the same keys.
-        self.too_old.missed.take_if(|missed| view.store.peers.iter().any(|peer| peer.name == *missed));
-        if has_waited && self.too_old.awaited.is_none() {
+        if has_waited {
             self.finish(view.store, Standing::Source);
         }
         Needs::default()
@@ -91,30 +85,12 @@ impl Replica {
         self.copies.iter().find(|(_, copy)| copy.report.unloaded.is_some()).map(|(peer, _)| peer)
     }
 
-    /// Starts or ends the wait for the members without pages. A node that started alone waits when it meets one.
-    pub(super) fn await_too_old(&mut self, view: View<'_>) {
-        if self.local.standing == Standing::Source || self.is_offloading {
-            return;
-        }
-        if let Some(peer) = self.too_old.find(&view.store.peers) {
-            self.resume_catching_up(view.now.mono);
-            if self.too_old.awaited.replace(peer.clone()).as_ref() != Some(peer) {
-                self.too_old.missed = Some(peer.clone());
-            }
-        } else if self.too_old.awaited.take().is_some() {
-            // Start again, because the member may have become the only source with keys.
-            self.copies.clear();
-            self.progress_at = view.now.mono;
-        }
-    }
-
     /// Accepts the local copy as complete.
     pub(crate) fn skip(&mut self, store: &GossipStore) {
         let loads_first = self.local.force_disk();
         if !loads_first && (self.local.standing == Standing::CatchingUp || self.unreachable.is_some()) {
             self.finish(store, Standing::Source);
         }
-        self.too_old.skip(&store.peers);
         self.too_large = None;
         self.expected = None;
     }

@@ -7,7 +7,6 @@ use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::peer_copy::PeerCopy;
 use crate::kv::gossip::durability::report::Standing;
 use crate::kv::gossip::transfer::pass::Direction;
-use crate::kv::gossip::transfer::too_old::without_pages;
 use crate::wire::NodeName;
 
 /// Age at which a node that waits to leave requests a peer's summary again.
@@ -37,8 +36,7 @@ impl Replica {
         let awaits_summary = view.peers().any(may_respond) && view.since(self.progress_at) < LEAVING_SUMMARY_TIMEOUT;
         let is_safe = self.copies.values().any(|copy| is_successor(copy) && copy.merged);
         let is_serving = self.served_at.is_some_and(|at| view.since(at) < NEXT_PAGE_TIMEOUT);
-        // A member without pages stays, but cannot confirm that it has the keys.
-        let has_heir = self.awaited().is_some() || without_pages(&view.store.peers).next().is_some();
+        let has_heir = self.awaited().is_some();
         if is_safe || (!has_heir && !awaits_summary && !is_serving) {
             self.is_offloading = self.delivery.is_some();
             self.is_shared = is_safe;

@@ -18,7 +18,6 @@ use crate::kv::gossip::transfer::failures::RETRY_BACKOFF;
 use crate::kv::gossip::transfer::message::{Delivered, Envelope, MAX_SCOPES, Request, Response};
 use crate::kv::gossip::transfer::pass::{Direction, Lineages, Pass};
 use crate::kv::gossip::transfer::replica::{MAX_ATTEMPTS, Replica};
-use crate::kv::gossip::transfer::too_old;
 
 /// A request that takes longer than this to fail is not repeated.
 const QUICK_FAILURE: Duration = Duration::from_secs(1);
@@ -67,7 +66,7 @@ struct Attempt {
 
 impl PeerRound {
     pub(super) fn new(peer: &Peer, scopes: Vec<Scope>, effort: Effort) -> Self {
-        let mut part = Self {
+        Self {
             peer: peer.clone(),
             effort,
             remaining: scopes,
@@ -76,11 +75,7 @@ impl PeerRound {
             restarts: 0,
             attendance: BTreeMap::new(),
             error: None,
-        };
-        if !peer.pages {
-            part.fail(too_old::describe(&peer.name));
         }
-        part
     }
 
     pub(super) const fn is_done(&self) -> bool {

@@ -22,7 +22,6 @@ pub(super) struct Member {
     pub(super) store: GossipStore,
     pub(super) transfers: Transfers,
     pub(super) codecs: Arc<Codecs>,
-    pages: bool,
     is_live: bool,
     /// Whether packets and connections to this member fail.
     pub(super) firewalled: bool,
@@ -71,12 +70,6 @@ impl Fleet {
         self.add_with(&[PREFIX], |_| ())
     }
 
-    /// Sets whether a member announces pages. One that does not neither sends nor receives requests.
-    pub(super) fn set_pages(&mut self, number: usize, pages: bool) {
-        self.members[number].pages = pages;
-        self.announce();
-    }
-
     pub(super) fn add_with(&mut self, prefixes: &[&str], configure: impl FnOnce(&mut GossipConfig)) -> usize {
         let number = self.members.len();
         let codecs = Arc::new(Codecs::default());
@@ -89,7 +82,7 @@ impl Fleet {
         let store = GossipStore::new(config, codecs.clone());
         let mut transfers = Transfers::new(self.now, name(number), &store, true);
         transfers.joined(self.now);
-        self.members.push(Member { store, transfers, codecs, pages: true, is_live: true, firewalled: false });
+        self.members.push(Member { store, transfers, codecs, is_live: true, firewalled: false });
         self.announce();
         number
     }
@@ -105,13 +98,8 @@ impl Fleet {
 
     fn announce(&mut self) {
         for local in self.live() {
-            let others = self.live().into_iter().filter(|other| *other != local && self.members[local].pages);
-            let peer = |other: usize| Peer {
-                name: name(other),
-                pages: self.members[other].pages,
-                compact: true,
-                durable: None,
-            };
+            let others = self.live().into_iter().filter(|other| *other != local);
+            let peer = |other: usize| Peer { name: name(other), compact: true, durable: None };
             let peers = others.map(peer).collect();
             self.members[local].store.set_peers(self.now.mono, peers);
         }
@@ -163,9 +151,7 @@ impl Fleet {
     fn run(&mut self, local: usize) {
         let member = &mut self.members[local];
         member.store.handle(self.now, Input::Tick);
-        if member.pages {
-            member.transfers.step(self.now, &mut member.store);
-        }
+        member.transfers.step(self.now, &mut member.store);
         while let Some(request) = self.members[local].transfers.poll_request() {
             let result = self.serve(&request);
             if let Ok(response) = &result {
@@ -212,7 +198,6 @@ impl Fleet {
         if self.members[to].firewalled || self.rng.random_bool(self.failure_rate) {
             return Err("connection refused".to_owned());
         }
-        assert!(self.members[to].pages, "a member without pages cannot decode a transfer");
         let message = request.message.encode();
 
         let request = Envelope::<Request>::decode(message.clone()).unwrap();
