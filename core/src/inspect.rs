@@ -23,6 +23,7 @@
 //! - `discovery`: the addresses at which further processes may run.
 //! - `observation`, `overwrites`: the heartbeats, differences and lost entries seen in one ring's samples.
 //! - `stage`, `fleet`: the stage of each process, of each ring and of the fleet.
+//! - `matching`: the gossip member of each instance and process.
 //! - `seeds`: the seeds that are not members, and the other clusters to which they may lead.
 //! - `check`, `gates`, `label`: the conditions of the next step, and the rounds of the cluster label.
 //! - `convergence`: the stage on which a fleet between stages should settle.
@@ -42,6 +43,7 @@ mod gates;
 mod input;
 mod inspection;
 mod label;
+mod matching;
 mod observation;
 mod overwrites;
 mod ownership;

@@ -45,8 +45,9 @@ impl Choices {
         self.0.insert(key.to_owned());
     }
 
-    /// Returns `true` if all recorded settings outside lists are set, as they are in a serialised configuration.
-    pub(super) fn is_complete(&self) -> bool {
+    /// Returns `true` if the configuration writes every one of these settings that is not in a list. It was then
+    /// probably serialised by a program, and its defaults are not decisions.
+    pub(super) fn looks_serialised(&self) -> bool {
         RECORDED.iter().filter(|key| !key.contains("[]")).all(|key| self.contains(key))
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::fleet::{Fleet, Node};
-use super::gates::gossiping;
+use super::matching::gossiping;
 use super::report::GateReport;
 use super::stage::Stage;
 use crate::migration::gates::ISLANDS;

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::admission::Admission;
 use super::check::{group, list_names};
 use super::fleet::{Fleet, Node, RingView, User};
-use super::gates::{by_seed_list, gossiping, remedy_for_unqueried, unused_blocks};
+use super::gates::{by_seed_list, remedy_for_unqueried, unused_blocks};
 use super::input::{Process, ProcessRing, Program};
+use super::matching::gossiping;
 use super::observation::Store;
 use super::report::{Change, ConfigFile, LabelRound};
 use super::stage::{Stage, Step};
@@ -15,10 +16,6 @@ use crate::migration::summarize_names;
 
 /// The placeholder for a cluster label.
 pub(super) const PLACEHOLDER_LABEL: &str = "ENVIRONMENT.APPLICATION";
-
-/// The rounds that replace a verified label.
-pub(super) const RELABEL: &str =
-    "restart your processes three times: with verification disabled, with a new label, and with verification";
 
 const RESTART: &str = "Merge this into the configuration of every process that registers in or reads these \
     rings, and restart the processes one at a time. A command-line flag takes precedence over the file.";

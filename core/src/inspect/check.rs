@@ -8,6 +8,10 @@ use crate::migration::gates::{GATES, Transition};
 use crate::migration::{GateState, summarize_names};
 use crate::wording::list_with;
 
+/// The rounds that replace a verified label.
+pub(super) const RELABEL: &str =
+    "restart your processes three times: with verification disabled, with a new label, and with verification";
+
 /// Maximum number of groups of processes that a gate describes.
 pub(super) const MAX_GROUPS: usize = 4;
 

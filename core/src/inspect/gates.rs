@@ -13,7 +13,7 @@ pub(super) mod stages;
 mod stores;
 
 pub(super) use self::leftovers::unused_blocks;
-pub(super) use self::members::{gossiping, remedy_for_unqueried};
+pub(super) use self::members::remedy_for_unqueried;
 pub(super) use self::merge::{by_seed_list, has_merged};
 pub(super) use self::mirroring::next_scrape;
 pub(super) use self::readers::with_missing_roles;

@@ -3,10 +3,11 @@
 mod obstacles;
 
 use self::obstacles::Proposal;
-use super::advice::{PLACEHOLDER_LABEL, RELABEL};
-use super::check::{Check, group, most_common};
+use super::advice::PLACEHOLDER_LABEL;
+use super::check::{Check, RELABEL, group, most_common};
 use super::fleet::{Fleet, Node};
-use super::gates::{gossiping, has_merged};
+use super::gates::has_merged;
+use super::matching::gossiping;
 use super::report::{GateReport, LabelReport, LabelRound, Safety};
 use super::stage::Stage;
 use crate::cold::ColdSort as _;

@@ -405,7 +405,7 @@ impl ShardMachine {
             .values()
             .copied()
             .chain(suspension)
-            .chain([self.publisher.batch_end])
+            .chain([self.publisher.collects_until])
             .chain(self.drains.next_check(self.now))
             .filter(|at| *at > self.now);
         timers.chain(leases.and_then(|leases| leases.next_deadline(self.now))).fold(tick, Duration::min)

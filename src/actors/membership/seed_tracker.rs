@@ -69,13 +69,33 @@ pub struct SeedStatus {
     pub last_success_ms_ago: Option<u64>,
 }
 
+/// The outcomes of a seed on which decisions depend. [`SeedStatus::outcome`] has their names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum SeedOutcome {
+    Member,
+    Answered,
+    Ourselves,
+    Keys,
+    Label,
+}
+
 impl SeedStatus {
+    pub(crate) fn is(&self, outcome: SeedOutcome) -> bool {
+        self.outcome == <&str>::from(outcome)
+    }
+
+    /// Returns `true` if the seed is another node that this one has reached.
+    pub(crate) fn is_reached(&self) -> bool {
+        self.is(SeedOutcome::Member) || self.is(SeedOutcome::Answered)
+    }
+
     fn failed(&self) -> bool {
         self.reason.is_some() && self.address.is_some()
     }
 
     fn works(&self) -> bool {
-        matches!(&*self.outcome, "member" | "answered" | "ourselves")
+        self.is_reached() || self.is(SeedOutcome::Ourselves)
     }
 }
 
@@ -414,10 +434,10 @@ impl State {
         for address in addresses {
             let contacted = self.contacts.get(address);
             let (outcome, reason) = match contacted.map(|contacted| &contacted.outcome) {
-                _ if members.contains(address) => ("member", None),
-                _ if *address == context.own_addr => ("ourselves", None),
-                Some(Contact::Answered) => ("answered", None),
-                Some(Contact::OwnAddress) => ("ourselves", None),
+                _ if members.contains(address) => (SeedOutcome::Member.into(), None),
+                _ if *address == context.own_addr => (SeedOutcome::Ourselves.into(), None),
+                Some(Contact::Answered) => (SeedOutcome::Answered.into(), None),
+                Some(Contact::OwnAddress) => (SeedOutcome::Ourselves.into(), None),
                 Some(Contact::Failed(error)) => explain(error, *address, context),
                 None => ("not_tried", None),
             };

@@ -22,7 +22,7 @@ use rand::rngs::StdRng;
 use super::registry::RingRows;
 use crate::actors::heartbeat::shared::HeartbeatShared;
 use crate::actors::instances::InstanceActors;
-use crate::actors::membership::seed_tracker::SeedStatus;
+use crate::actors::membership::seed_tracker::{SeedOutcome, SeedStatus};
 use crate::actors::membership::shared::JoinState;
 use crate::actors::ring::watcher::shared::RingShared;
 use crate::actors::sharding::registry::Registry;
@@ -94,7 +94,7 @@ impl NodeHost {
             return true;
         }
         let seeds = gossip.seed_status();
-        let is_own = |seed: &SeedStatus| seed.outcome == "ourselves";
+        let is_own = |seed: &SeedStatus| seed.is(SeedOutcome::Ourselves);
         let is_alone = !gossip.has_seeds() || (!seeds.is_empty() && seeds.iter().all(is_own));
         let has_joined = seeds.iter().any(|seed| !is_own(seed) && seed.last_success_ms_ago.is_some());
         let snapshot = self.ring.snapshot.load();

@@ -14,6 +14,7 @@ use super::registry::Registry;
 use super::table::Table;
 use crate::actors::diagnostics::exit::ended;
 use crate::actors::gossip::catch_up::Keys;
+use crate::actors::membership::seed_tracker::{SeedOutcome, SeedStatus};
 
 /// The shortest and the longest interval between two readings of the ring. Large rings change with every heartbeat.
 const MIN_RING_INTERVAL: Duration = Duration::from_millis(50);
@@ -91,8 +92,8 @@ fn has_found_cluster(registry: &Registry) -> bool {
     let seeds = membership.seed_status();
     registry.config.memberlist.join_members.is_empty()
         || has_peer(registry)
-        || seeds.iter().any(|seed| matches!(&*seed.outcome, "member" | "answered"))
-        || (!seeds.is_empty() && seeds.iter().all(|seed| seed.outcome == "ourselves"))
+        || seeds.iter().any(SeedStatus::is_reached)
+        || (!seeds.is_empty() && seeds.iter().all(|seed| seed.is(SeedOutcome::Ourselves)))
 }
 
 fn has_peer(registry: &Registry) -> bool {

@@ -31,7 +31,7 @@ pub(super) fn problems(m: &MemberlistConfig, found: &mut Problems) {
 /// Checks that a node for which the user has requested a disk can use one.
 pub(super) fn durability(config: &Config, found: &mut Problems) {
     // A serialised configuration repeats the default, which is no request.
-    let is_written = config.choices.contains("memberlist.durable") && !config.choices.is_complete();
+    let is_written = config.choices.contains("memberlist.durable") && !config.choices.looks_serialised();
     let is_requested = config.memberlist.durable && is_written;
     for obstacle in config.disk_obstacles() {
         found.check(!is_requested, "memberlist.durable", &format!("is true, but {obstacle}"));

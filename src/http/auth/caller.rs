@@ -47,16 +47,16 @@ pub fn in_process(method: Method, target: &str, body: impl Into<Bytes>) -> Resul
 /// Returns the reason why a request does not count as local, or `None` if it passes every check.
 pub(crate) fn non_local_reason(head: &Parts) -> Option<&'static str> {
     let is_foreign_page = is_cross_site(head) || !is_same_origin(head);
-    remote_reason(head).or(is_foreign_page.then_some("a web page from another origin may not make changes"))
+    why_not_on_this_host(head).or(is_foreign_page.then_some("a web page from another origin may not make changes"))
 }
 
 /// Returns `true` if the client runs on this host. It may be a browser that follows another site's link, which is
 /// enough for a read, because the browser does not show the response to that site.
 pub(crate) fn is_on_this_host(head: &Parts) -> bool {
-    remote_reason(head).is_none()
+    why_not_on_this_host(head).is_none()
 }
 
-fn remote_reason(head: &Parts) -> Option<&'static str> {
+fn why_not_on_this_host(head: &Parts) -> Option<&'static str> {
     let caller = head.extensions.get::<Caller>();
     let loopback = |address: Option<IpAddr>| address.is_some_and(|address| address.to_canonical().is_loopback());
     if !loopback(caller.map(|caller| caller.listener)) {

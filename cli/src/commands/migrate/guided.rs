@@ -20,6 +20,7 @@ use serde::Serialize;
 use super::canary::{CanarySelector, select};
 use super::confirm::{confirm, is_interactive};
 use super::health_check::Check;
+use super::next_steps::GUIDE_PATH;
 use super::plan::{MigrationPlan, manual_steps};
 use super::position::Position;
 use super::preflight::gate_warnings;
@@ -28,8 +29,6 @@ use crate::client::{ApiResponse, Client, NodeArgs};
 use crate::output::log::print_stderr;
 use crate::output::table::Table;
 use crate::output::{Format, cell, escape, print_text, whole_seconds};
-
-const PATH: &str = "/api/v1/migration/guide";
 
 /// Interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -140,7 +139,7 @@ impl LeadArgs {
     ) -> anyhow::Result<ExitCode> {
         let client = target.client()?;
         if goal >= Stage::Sealed {
-            let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
+            let status: ApiResponse<GuideStatus> = client.get(GUIDE_PATH).await?;
             let stage = Position::read(&client, &status, goal).await?.stage;
             // The node checks this too, but only after the question, and not in a dry run.
             check_sequence(stage, goal).map_err(anyhow::Error::msg)?;
@@ -156,7 +155,7 @@ impl LeadArgs {
                 let warning = "Sealing stops all writes to the old store and cannot be undone.";
                 confirm("the seal", warning, io::stdin().lock())?;
                 // The answer may come after a rollback and another flip, which the operator has not observed.
-                let now: ApiResponse<GuideStatus> = client.get(PATH).await?;
+                let now: ApiResponse<GuideStatus> = client.get(GUIDE_PATH).await?;
                 anyhow::ensure!(
                     now.epoch == status.epoch,
                     "nothing was changed: the migration has moved on since the question. Check `annulus migrate log`, \
@@ -190,7 +189,7 @@ impl LeadArgs {
             tokio::time::sleep(wait).await;
             let gone = "the node stopped responding before the time in --at, so nothing has begun. Repeat this command \
                         on another node, with --node URL";
-            client.get::<GuideStatus>(PATH).await.context(gone)?;
+            client.get::<GuideStatus>(GUIDE_PATH).await.context(gone)?;
             // Membership may have changed during the wait.
             order.canary = first(&client, &selectors).await?;
         }
@@ -208,7 +207,7 @@ async fn first(client: &Client, selectors: &[CanarySelector]) -> anyhow::Result<
     if selectors.is_empty() {
         return Ok(BTreeSet::new());
     }
-    let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
+    let status: ApiResponse<GuideStatus> = client.get(GUIDE_PATH).await?;
     let rings: ApiResponse<Rings> = client.get("/api/v1/rings").await?;
     let instances = rings.rings.iter().flat_map(|ring| &ring.instances);
     let zones = instances.map(|instance| (instance.id.clone(), instance.zone.clone())).collect_map();
@@ -225,25 +224,7 @@ async fn first(client: &Client, selectors: &[CanarySelector]) -> anyhow::Result<
 }
 
 async fn send_order(client: &Client, order: &GuideOrder) -> anyhow::Result<ApiResponse<GuideStatus>> {
-    client.request(Method::POST, PATH, Some(serde_json::to_string(order)?)).await
-}
-
-/// A command's JSON output, extended with the suggested next commands.
-#[derive(Serialize)]
-pub(crate) struct WithNextSteps<'a, T> {
-    #[serde(flatten)]
-    answer: &'a T,
-    next_steps: Vec<String>,
-}
-
-/// Adds the next steps to JSON output. The list is empty if the node has no guided migration. Text output does not use
-/// the list, so the request is skipped.
-pub(crate) async fn with_next_steps<'a, T>(client: &Client, answer: &'a T, output: Format) -> WithNextSteps<'a, T> {
-    let status = match output {
-        Format::Json => client.get::<GuideStatus>(PATH).await.ok(),
-        Format::Text => None,
-    };
-    WithNextSteps { answer, next_steps: status.map(|status| status.next_steps.clone()).unwrap_or_default() }
+    client.request(Method::POST, GUIDE_PATH, Some(serde_json::to_string(order)?)).await
 }
 
 /// Shows the fleet's progress until no node is leading.
@@ -278,7 +259,7 @@ async fn follow(
             called_back = true;
             goal = Some(stage);
         }
-        let status: ApiResponse<GuideStatus> = match client.get(PATH).await {
+        let status: ApiResponse<GuideStatus> = match client.get(GUIDE_PATH).await {
             // Tolerate a briefly unresponsive node, so that the health check keeps running.
             Err(_) if heard.is_some_and(|heard: Instant| heard.elapsed() < UNRESPONSIVE_TIMEOUT) => {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -350,7 +331,7 @@ async fn roll_back(client: &Client, reason: &str) -> anyhow::Result<Stage> {
 }
 
 async fn send_rollback(client: &Client, reason: &str) -> anyhow::Result<Stage> {
-    let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
+    let status: ApiResponse<GuideStatus> = client.get(GUIDE_PATH).await?;
     // Roll back to Shadow, or keep the current stage if the fleet has not reached Shadow yet. The node would reject a
     // rollback to a later stage, and the flip would continue.
     let goal = status.epoch.as_ref().map_or(Stage::Shadow, |epoch| epoch.stage.min(Stage::Shadow));
@@ -434,7 +415,7 @@ fn text(status: &GuideStatus) -> String {
 
 /// Prints the plan for reaching `goal`.
 pub(crate) async fn plan(client: &Client, goal: Stage, output: Format) -> anyhow::Result<ExitCode> {
-    let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
+    let status: ApiResponse<GuideStatus> = client.get(GUIDE_PATH).await?;
     let stage = Position::read(client, &status, goal).await?.stage;
     let order = GuideOrder { back: goal < stage, ..GuideOrder::to(goal) };
     MigrationPlan::build(client, order, Duration::ZERO).await?.print(output)

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use annulus::http::types::GuideLog;
 use annulus::migration::{Epoch, Stage, Step};
 
-use super::guided::with_next_steps;
+use super::next_steps::with_next_steps;
 use crate::client::{ApiResponse, Client};
 use crate::output::{Format, columns, date, escape, whole_seconds};
 

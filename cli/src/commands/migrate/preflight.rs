@@ -8,7 +8,7 @@ use annulus_core::migration::gate_table::{OTHERS, PARITY, RESPONSE, blocks_flip,
 use anyhow::Context as _;
 use serde::Serialize;
 
-use super::guided::with_next_steps;
+use super::next_steps::with_next_steps;
 use super::progress;
 use crate::client::discovery::Selection;
 use crate::client::{ApiResponse, Client, FleetArgs, NodeArgs, NodeError};

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use super::members::{cut_off, gossiping};
+use super::members::cut_off;
 use crate::inspect::admission::Admission;
 use crate::inspect::check::{Check, group, list_labels, list_names};
 use crate::inspect::fleet::{Fleet, Node};
+use crate::inspect::matching::gossiping;
 use crate::inspect::report::GateReport;
 use crate::inspect::seeds::Seeds;
 use crate::inspect::stage::Stage;

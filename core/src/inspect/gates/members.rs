@@ -1,50 +1,23 @@
-//! The gates that match instances, processes and gossip members to each other: `members` and `others`.
+//! The gates on the gossip members of instances and processes: `members` and `others`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cold::CollectMap as _;
 use crate::inspect::check::Check;
-use crate::inspect::fleet::{Fleet, Node, RingView};
+use crate::inspect::fleet::{Fleet, RingView};
 use crate::inspect::inspection::Members;
+use crate::inspect::matching::{Candidate, attribute, instances, readers, unmatched};
 use crate::inspect::report::GateReport;
 use crate::inspect::stage::Stage;
 use crate::migration::GateState::{Closed, Unknown};
 use crate::migration::gates::{MEMBERS, OTHERS};
-use crate::migration::{Match, Objection, Peer, live_entry, match_instances};
+use crate::migration::{Objection, live_entry};
 use crate::plural::counted;
-use crate::ring::fleet::without_random_suffix;
 
 /// The remedy for instances and members that were not queried.
 const ADD_URLS: &str = "Add their URLs, or check their configuration and use --override others=REASON";
 
 /// The remedy for a process that has two gossip members.
 const WAIT: &str = "A process that was killed keeps its old gossip name for a minute or two. Wait, and inspect again";
-
-/// An instance or a process that should have a gossip member.
-struct Candidate<'a> {
-    /// The name under which it is blamed.
-    name: &'a str,
-    /// The expected name of its member.
-    member: &'a str,
-    addr: &'a str,
-}
-
-/// The gossip members that belong to no live instance and to no process that is expected to gossip.
-#[derive(Default)]
-struct Attribution<'a> {
-    /// The queried processes that have such a member, for example because they use a ring that is not known.
-    unexpected: Vec<Node<'a>>,
-    /// The names of the queried processes that have a second member, with another random suffix.
-    restarted: Vec<&'a str>,
-    /// The names of the remaining members.
-    unmatched: Vec<&'a str>,
-}
-
-impl<'a> Candidate<'a> {
-    fn of(node: &Node<'a>) -> Self {
-        Self { name: node.url, member: node.process.gossip.node_name.as_str(), addr: node.authority() }
-    }
-}
 
 pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
     let mut gates = Vec::new();
@@ -86,12 +59,6 @@ pub(in crate::inspect) fn remedy_for_unqueried(fleet: &Fleet<'_>, overrides: &[&
         Some(members) if is_complete && members.unmatched.is_empty() => (!members.restarted.is_empty()).then_some(WAIT),
         _ => Some("Add the URLs of all gossip members, or use --override others=REASON if the rest are not yours"),
     }
-}
-
-/// Returns the queried processes that run memberlist, according to their rings or to the list of members.
-pub(in crate::inspect) fn gossiping<'a>(fleet: &Fleet<'a>) -> Vec<Node<'a>> {
-    let expected = fleet.nodes.iter().copied().filter(|node| node.gossips());
-    expected.chain(attribute(fleet).unwrap_or_default().unexpected).collect()
 }
 
 /// Returns the processes that responded throughout the observation and should gossip, but have no member.
@@ -171,89 +138,4 @@ fn unchecked_instances<'a>(fleet: &Fleet<'a>, ring: &RingView<'a>) -> GateReport
         });
     }
     check.finish("every instance that this step depends on was queried")
-}
-
-/// Matches the members to instances and processes. Returns `None` if the members are unknown.
-fn attribute<'a>(fleet: &Fleet<'a>) -> Option<Attribution<'a>> {
-    let peers = fleet.members?.latest.as_ref().ok()?;
-    let mut names: BTreeSet<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
-    for candidates in fleet.rings.iter().map(instances).chain([readers(fleet)]) {
-        for found in matches(&candidates, peers) {
-            if let Match::Member(peer) = found {
-                names.remove(peer.name.as_str());
-            }
-        }
-    }
-    let rest: Vec<_> = peers.iter().filter(|peer| names.contains(peer.name.as_str())).cloned().collect();
-    let is_possible = |node: &Node<'a>| !node.gossips() && node.instance().is_none() && node.process.mentions_gossip();
-    let possible: Vec<_> = fleet.nodes.iter().copied().filter(is_possible).collect();
-    let candidates: Vec<_> = possible.iter().map(Candidate::of).collect();
-    let mut unexpected = Vec::new();
-    for (node, found) in possible.into_iter().zip(matches(&candidates, &rest)) {
-        if let Match::Member(peer) = found {
-            names.remove(peer.name.as_str());
-            unexpected.push(node);
-        }
-    }
-    let matched = peers.iter().map(|peer| peer.name.as_str()).filter(|name| !names.contains(name));
-    let stems: BTreeSet<_> = matched.filter_map(without_random_suffix).collect();
-    let queried: BTreeMap<_, _> =
-        fleet.nodes.iter().map(|node| (node.process.gossip.node_name.as_str(), node.name())).collect_map();
-    let mut attribution = Attribution { unexpected, ..Attribution::default() };
-    for name in names {
-        match without_random_suffix(name)
-            .filter(|stem| stems.contains(stem))
-            .and_then(|stem| queried.get(stem).copied())
-        {
-            Some(process) => attribution.restarted.push(process),
-            None => attribution.unmatched.push(name),
-        }
-    }
-    Some(attribution)
-}
-
-/// Returns a ring's live instances. The member of a queried instance is expected under its configured name.
-fn instances<'a>(ring: &RingView<'a>) -> Vec<Candidate<'a>> {
-    let names: BTreeMap<_, _> = ring
-        .users
-        .iter()
-        .filter_map(|user| Some((user.ring.instance_id.as_deref()?, user.node.process.gossip.node_name.as_str())))
-        .filter(|(_, member)| !member.is_empty())
-        .collect();
-    let candidate =
-        |&(id, addr): &(&'a str, &'a str)| Candidate { name: id, member: names.get(id).copied().unwrap_or(id), addr };
-    ring.instances().iter().map(candidate).collect()
-}
-
-/// Returns the processes that gossip but register in no ring. A process given under two URLs appears once.
-fn readers<'a>(fleet: &Fleet<'a>) -> Vec<Candidate<'a>> {
-    let mut seen = BTreeSet::new();
-    let readers = fleet.nodes.iter().filter(|node| node.gossips() && node.instance().is_none());
-    readers.map(Candidate::of).filter(|one| one.member.is_empty() || seen.insert(one.member)).collect()
-}
-
-fn matches<'p>(candidates: &[Candidate<'_>], peers: &'p [Peer]) -> Vec<Match<'p>> {
-    let pairs: Vec<_> = candidates.iter().map(|one| (one.member, one.addr)).collect();
-    match_instances(&pairs, peers)
-}
-
-/// Returns the required candidates that have no member, and those whose member is ambiguous. A member in the previous
-/// list also counts, because an instance may leave between the reads of its ring and of the members.
-fn unmatched<'a>(
-    candidates: &[Candidate<'a>],
-    latest: &[Peer],
-    previous: &[Peer],
-    is_required: impl Fn(&Candidate<'a>) -> bool,
-) -> (Vec<&'a str>, Vec<&'a str>) {
-    let mut missing = Vec::new();
-    let mut ambiguous = Vec::new();
-    let found = matches(candidates, latest).into_iter().zip(matches(candidates, previous));
-    for (candidate, found) in candidates.iter().zip(found).filter(|(candidate, _)| is_required(candidate)) {
-        match found {
-            (Match::Member(_), _) | (_, Match::Member(_)) => {}
-            (Match::Missing, _) => missing.push(candidate.name),
-            (Match::Ambiguous, _) => ambiguous.push(candidate.name),
-        }
-    }
-    (missing, ambiguous)
 }

@@ -7,11 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::members::gossiping;
-use crate::inspect::advice::RELABEL;
-use crate::inspect::check::{Check, MAX_GROUPS, group, list_names};
+use crate::inspect::check::{Check, MAX_GROUPS, RELABEL, group, list_names};
 use crate::inspect::fleet::Fleet;
 use crate::inspect::input::{GossipSettings, Storage};
+use crate::inspect::matching::gossiping;
 use crate::inspect::report::GateReport;
 use crate::migration::GateState::Closed;
 use crate::migration::gates::MERGE;

@@ -3,6 +3,7 @@
 pub(super) mod admission;
 pub(super) mod combine;
 pub(super) mod commit;
+pub(super) mod decode;
 mod delete;
 pub(crate) mod keyless;
 mod mirrored;

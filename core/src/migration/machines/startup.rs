@@ -133,10 +133,12 @@ impl Startup {
     }
 }
 
-/// Returns the store that the record shows in use.
+/// Returns the store from which the fleet reads, according to the migration's record.
 ///
-/// While the fleet is split, that is the store that the file names. If it names none, a node that mirrors stays where it
-/// was, because the flipped nodes may be canaries with a file of their own. Any other node follows the latest report.
+/// If the nodes read different stores, the first of these decides:
+/// 1. The store that the runtime file names.
+/// 2. On a node that mirrors, the store that it read before. The flipped nodes may be canaries with another file.
+/// 3. The store in the latest report of any node.
 fn recorded_side(shared: &Shared, named: Option<Side>, mirrors: bool) -> Option<Side> {
     let record = &shared.durable.record;
     let latest = shared.config.side_of(record.known.latest_primary()?)?;

@@ -10,9 +10,6 @@ use crate::rows::model::message::{Failure, Report, Wish};
 use crate::rows::model::record::Record;
 use crate::wording::list;
 
-/// The problem of a member that is comparing its rows, and has met no obstacle.
-const CATCHING_UP: &str = "it is catching up";
-
 /// The verdict on a set of rows. Displays in lower case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::VariantArray)]
 #[serde(rename_all = "snake_case")]
@@ -197,15 +194,18 @@ pub(crate) fn founding_advice(ring: &str, name: &str, survey: &Survey) -> String
 
 fn members(survey: &Survey, record: &Record) -> Vec<RowsMember> {
     let joining = record.latest().members.iter().filter(|(_, member)| !record.installed.names(member.disk));
-    let describe = |(id, member): (&String, &Member)| RowsMember {
-        id: id.clone(),
-        zone: member.zone.clone(),
-        disk: member.disk.to_string(),
-        is_joining: !record.installed.names(member.disk),
-        is_leaving: !record.latest().names(member.disk),
-        problem: problem(survey, record, id, member),
-        is_catching_up: problem(survey, record, id, member).as_deref() == Some(CATCHING_UP),
-        may_stop: false,
+    let describe = |(id, member): (&String, &Member)| {
+        let problem = problem(survey, record, id, member);
+        RowsMember {
+            id: id.clone(),
+            zone: member.zone.clone(),
+            disk: member.disk.to_string(),
+            is_joining: !record.installed.names(member.disk),
+            is_leaving: !record.latest().names(member.disk),
+            is_catching_up: matches!(problem, Some(Problem::CatchingUp)),
+            problem: problem.map(Problem::into_text),
+            may_stop: false,
+        }
     };
     let all = record.installed.members.iter().chain(joining);
     let mut members: Vec<RowsMember> = all.clone().map(describe).collect();
@@ -219,16 +219,32 @@ fn members(survey: &Survey, record: &Record) -> Vec<RowsMember> {
     members
 }
 
-fn problem(survey: &Survey, record: &Record, id: &str, member: &Member) -> Option<String> {
+/// Why a member lacks rows or cannot serve them.
+enum Problem {
+    /// It is comparing its rows, and has met no obstacle.
+    CatchingUp,
+    Other(String),
+}
+
+impl Problem {
+    fn into_text(self) -> String {
+        match self {
+            Self::CatchingUp => "it is catching up".to_owned(),
+            Self::Other(text) => text,
+        }
+    }
+}
+
+fn problem(survey: &Survey, record: &Record, id: &str, member: &Member) -> Option<Problem> {
     if let Some(outage) = survey.outage(id, member) {
-        return Some(outage.to_string());
+        return Some(Problem::Other(outage.to_string()));
     }
     let report = survey.reports.get(id)?;
     if let Some(row) = &report.unreadable {
-        return Some(format!("it cannot read {row}"));
+        return Some(Problem::Other(format!("it cannot read {row}")));
     }
     let is_behind = record.installed.names(member.disk) && (!report.has_rows || report.lacks_copies);
-    is_behind.then(|| report.obstacle.clone().unwrap_or_else(|| CATCHING_UP.to_owned()))
+    is_behind.then(|| report.obstacle.clone().map_or(Problem::CatchingUp, Problem::Other))
 }
 
 fn change(survey: &Survey, record: &Record, pending: &Layout) -> RowsChange {

@@ -105,7 +105,8 @@ impl Rows {
             caller.surveys_ended = caller.surveys_begun;
         }
         if let Some(replica) = &self.replica {
-            self.follow_survey(replica, &previous, &survey, dismissed);
+            update_upkeep(replica, &survey);
+            self.update_dismissed(replica, &previous, &survey, dismissed);
         }
         self.changed.notify_waiters();
         survey
@@ -147,17 +148,16 @@ impl Rows {
         result
     }
 
-    /// Updates the replica's state. `dismissed` is from before the survey, so that no older report overrules a leave.
-    fn follow_survey(&self, replica: &Arc<Replica>, previous: &Survey, survey: &Survey, dismissed: BTreeSet<DiskId>) {
+    /// Dismisses the disks of forgotten instances, and takes back those that have returned. `dismissed` is from before
+    /// the survey, so that no older report overrules a leave.
+    fn update_dismissed(
+        &self,
+        replica: &Arc<Replica>,
+        previous: &Survey,
+        survey: &Survey,
+        dismissed: BTreeSet<DiskId>,
+    ) {
         let Some(record) = &survey.record else { return };
-        let mut state = replica.state.lock();
-        if state.saved.stamp() == Some(record.stamp) {
-            let disk = state.saved.disk;
-            state.upkeep.observe(disk, survey);
-        }
-        drop(state);
-        replica.work_due.notify_one();
-
         // An entry that this node has seen disappear was forgotten, by an operator or by auto-forget. Mere absence
         // proves nothing, because the ring in gossip is empty after a stop of all nodes.
         let rings = previous.ring.as_ref().zip(survey.ring.as_ref());
@@ -216,4 +216,16 @@ impl Rows {
             *due = Some(Due { at: self.now() + self.jitter(BUSY_PAUSE), ..planned });
         }
     }
+}
+
+/// Tells the replica's upkeep about a survey of its own step, and wakes its work.
+fn update_upkeep(replica: &Replica, survey: &Survey) {
+    let Some(record) = &survey.record else { return };
+    let mut state = replica.state.lock();
+    if state.saved.stamp() == Some(record.stamp) {
+        let disk = state.saved.disk;
+        state.upkeep.observe(disk, survey);
+    }
+    drop(state);
+    replica.work_due.notify_one();
 }

@@ -32,7 +32,7 @@ pub(super) struct Publisher {
     quiet_since: Duration,
     repeats: u32,
     /// Until this time, changes of single shards are collected for the next claim.
-    pub(super) batch_end: Duration,
+    pub(super) collects_until: Duration,
 }
 
 impl ShardMachine {
@@ -83,10 +83,10 @@ impl ShardMachine {
             return;
         }
         let role = |claim: &Claim| (claim.view, claim.ready, claim.weight, claim.left, claim.session);
-        if now < publisher.batch_end && publisher.claim.as_ref().is_some_and(|old| role(old) == role(&claim)) {
+        if now < publisher.collects_until && publisher.claim.as_ref().is_some_and(|old| role(old) == role(&claim)) {
             return;
         }
-        publisher.batch_end = now + batch_time;
+        publisher.collects_until = now + batch_time;
         for released in publisher.claim.iter().flat_map(|published| &published.held) {
             if claim.held.binary_search_by_key(&released.shard, |held| held.shard).is_err() {
                 self.urgent_for.extend(self.slots[released.shard as usize].target.iter().map(|peer| peer.id.clone()));

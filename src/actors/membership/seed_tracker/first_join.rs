@@ -5,7 +5,7 @@
 
 use annulus_core::swim::{Contact, ContactErrorKind};
 
-use super::{Contacted, JoinPhase, SeedStatus, State};
+use super::{Contacted, JoinPhase, SeedOutcome, SeedStatus, State};
 
 /// Whether the node still needs a seed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,14 +33,15 @@ impl State {
     /// rejection is not enough, because another cluster may have taken over that seed's address. A closed connection
     /// does not count, because a stopped seed behind a proxy looks the same.
     pub(super) fn is_shut_out(&self, seeds: &[SeedStatus]) -> bool {
-        let count = |outcomes: &[&str]| seeds.iter().filter(|seed| outcomes.contains(&&*seed.outcome)).count();
-        self.first_join != FirstJoin::Over && count(&["keys", "label"]) > count(&["member"]).max(1)
+        let count = |outcome| seeds.iter().filter(|seed| seed.is(outcome)).count();
+        self.first_join != FirstJoin::Over
+            && count(SeedOutcome::Keys) + count(SeedOutcome::Label) > count(SeedOutcome::Member).max(1)
     }
 
     /// Returns why the node must wait, as the end of the sentence "The node is not ready until a seed answers". The
     /// first `None` ends the wait for good.
     pub(super) fn continue_first_join(&mut self, seeds: &[SeedStatus]) -> Option<&'static str> {
-        let is_seed = seeds.iter().any(|seed| seed.outcome == "ourselves");
+        let is_seed = seeds.iter().any(|seed| seed.is(SeedOutcome::Ourselves));
         let is_retrying = self.phase == JoinPhase::Retrying;
         let has_joined = self.had_peers && !is_retrying && !self.is_shut_out(seeds);
         let wait = if self.first_join == FirstJoin::Over || has_joined {

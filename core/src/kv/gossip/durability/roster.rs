@@ -174,7 +174,7 @@ impl Roster {
     }
 
     /// Returns `true` if all other members have left or were dropped, so that only the disk with this id counts.
-    pub(crate) fn has_shrunk_to(&self, disk: u64) -> bool {
+    pub(crate) fn is_last_disk(&self, disk: u64) -> bool {
         self.has_met && self.is_only(disk)
     }
 

@@ -11,8 +11,8 @@ mod expiry;
 
 use std::sync::Arc;
 
+use super::decode::decode;
 use super::outcome::{Outcome, Rejection};
-use super::receive::decode;
 use super::row::{self, Entries as _, Joined, Row};
 use super::update::Update;
 use crate::clock::Now;

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::decode::decode;
 use super::outcome::{Outcome, Rejection, Source};
 use super::update::Update;
 use crate::clock::Now;
@@ -180,14 +181,4 @@ impl GossipStore {
         // long as the sender's clock is ahead.
         stored.is_some() || !liveness.deleted || liveness.secs() <= self.retention().latest_time(now.unix_secs())
     }
-}
-
-/// Decodes a value. Empty input is treated as the Snappy block of an empty message, as dskit's receivers do, although
-/// dskit's protobuf codecs never produce empty output.
-pub(crate) fn decode(codec: &dyn Codec, bytes: &[u8], stored: Option<&Value>) -> Result<Value, Rejection> {
-    let decoded = match codec.decode_partly(bytes, stored) {
-        Err(error) if bytes.is_empty() && error.panicked().is_none() => codec.decode(&[0]),
-        decoded => decoded,
-    };
-    decoded.map_err(|error| if error.panicked().is_some() { Rejection::Panicked } else { Rejection::Value })
 }

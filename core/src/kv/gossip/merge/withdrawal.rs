@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::receive::decode;
+use super::decode::decode;
 use crate::clock::Now;
 use crate::kv::codec::{Codec as _, KeyCodec};
 use crate::kv::gossip::state::slot::Slot;

@@ -8,7 +8,7 @@ use super::Repair;
 use crate::clock::Now;
 use crate::kv::codec::{Codec as _, Scope};
 use crate::kv::gossip::merge::combine;
-use crate::kv::gossip::merge::receive::decode;
+use crate::kv::gossip::merge::decode::decode;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::stored::Stored;
 use crate::kv::pair::ExtendedPair;

@@ -272,7 +272,11 @@ impl Transfers {
             is_loss_ordered: self.review.serves(Purpose::AcceptLoss),
         };
         let disk = self.disk.as_ref();
-        let conditions = Conditions::at_end(now, store, disk, &result);
+        let conditions = Conditions::of(now, store, disk, &result);
+        // This round still counts the legacy roster, of which the conditions have a copy.
+        if result.is_loss_ordered {
+            store.contents.lock().doubts.record.roster = Default::default();
+        }
 
         let lacks_writes = self.review.serves(Purpose::Export) && round.has_crossed(store);
         let mut next = if lacks_writes { Next::Repeat } else { Next::Done };

@@ -26,7 +26,8 @@ const FEW_MEMBERS: usize = 16;
 pub(super) struct ShardTokens {
     /// By number. Each list is built for the first lookup in a shard that includes the instance.
     lists: Box<[OnceLock<TokenList>]>,
-    /// Maximum replicas of a key that do not extend its set, in any shard that does not spread them.
+    /// How many replicas a lookup must find: the replication factor, or the number of places if there are fewer. An
+    /// instance that extends the set, such as a joining one, does not count.
     width: usize,
 }
 
@@ -183,10 +184,10 @@ impl<'a> ShardRing<'a> {
         let place_of = |number: u32| self.whole.places[number as usize];
         let mut replicas = Members::new();
         let mut filled = Members::new();
-        // Any longer, and the walk would cost more than comparing all members.
+        // Give up after one token for each member, because comparing all members would then be faster.
         for (token, owner) in claims.after(key).take(self.members.len()) {
             if !self.contains(owner) {
-                // In the shard, a member may own this token.
+                // The winner of a contested token is outside the shard, so a member with the same token may own it here.
                 if claims.is_contested(token) {
                     return None;
                 }

@@ -124,7 +124,8 @@ impl LocalCopy {
         let peers = view.copies.iter().map(|(name, copy)| Witness {
             name,
             report: &copy.report,
-            // Nodes that started empty are sources only for each other.
+            // A peer without keys may have started empty. Its emptiness outranks this disk only if the fleet's lineage
+            // has a mark of the disk, which shows that the fleet once had its values.
             is_source: copy.is_source() && (copy.summary.keys > 0 || lineage.marks.contains_key(&self.saved.record.id)),
             has_keys: copy.summary.keys > 0,
             is_pulled: copy.merged || (view.is_given_up)(name),

@@ -142,7 +142,7 @@ impl LocalCopy {
     /// on without it. The peer's further keys, such as deletes that have expired here, then do not hold up operations.
     pub(crate) fn is_complete_beside(&self, standing: Standing, report: &Report) -> bool {
         let Some((record, own)) = self.saved.loaded.as_ref().zip(self.lineage.roster_version()) else { return false };
-        let was_last = record.lineage.valid_roster().is_some_and(|roster| roster.has_shrunk_to(record.disk_id()));
+        let was_last = record.lineage.valid_roster().is_some_and(|roster| roster.is_last_disk(record.disk_id()));
         let on_disk = report.unloaded.as_ref().and_then(|disk| disk.roster);
         let remote = report.lineage.roster_version().max(on_disk);
         let is_covered = remote.is_some_and(|remote| remote.founded == own.founded && remote <= own);

@@ -75,16 +75,14 @@ pub(crate) struct Conditions<'a> {
 }
 
 impl<'a> Conditions<'a> {
-    /// Reads the state of the fleet. An order to accept a loss also drops the legacy roster, which this round still
-    /// counts.
-    pub(crate) fn at_end(now: Now, store: &'a GossipStore, disk: Option<&'a Disk>, round: &'a RoundResult) -> Self {
-        let state = &mut *store.contents.lock();
+    /// Reads the state of the fleet.
+    pub(crate) fn of(now: Now, store: &'a GossipStore, disk: Option<&'a Disk>, round: &'a RoundResult) -> Self {
+        let state = store.contents.lock();
         // While every member reads a central store, gossip holds only copies.
         let is_secondary =
             state.fleet.current.lacks_gossip_primary && disk.is_none_or(|disk| disk.primary == Some(Primary::Central));
         let accepts_loss = (round.is_loss_ordered || is_secondary) && round.effort > Effort::Fetch;
-        let legacy = &mut state.doubts.record.roster;
-        let legacy = if round.is_loss_ordered { std::mem::take(legacy) } else { legacy.clone() };
+        let legacy = state.doubts.record.roster.clone();
         Self { now, store, disk, round, accepts_loss, legacy, left: state.fleet.current.former_holders.clone() }
     }
 }
