@@ -34,6 +34,7 @@ pub(crate) mod coordinator;
 pub(crate) mod diagnostics;
 #[cfg(feature = "durable")]
 pub(crate) mod disk;
+#[cfg(feature = "sharding")]
 pub(crate) mod downcast;
 pub(crate) mod gossip;
 pub(crate) mod heartbeat;
@@ -44,11 +45,14 @@ pub(crate) mod membership;
 pub(crate) mod messages;
 pub(crate) mod migration;
 pub(crate) mod protocol;
+#[cfg(feature = "sharding")]
 pub(crate) mod pump;
 pub(crate) mod ring;
 #[cfg(feature = "messages")]
 pub(crate) mod rows;
+#[cfg(feature = "sharding")]
 pub(crate) mod sharding;
+#[cfg(feature = "sharding")]
 pub(crate) mod slice;
 pub(crate) mod supervision;
 pub(crate) mod system;

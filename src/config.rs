@@ -43,7 +43,7 @@
 // | `report.rs` | the result of `Node::check` |
 // | `interfaces.rs` | addresses of local network interfaces |
 // | `yaml_writer.rs` | YAML output |
-// | `dskit/` | mapping and conversion of Mimir, Loki and Tempo settings |
+// | `dskit/` | the Annulus equivalent of each setting of Mimir, Loki and Tempo |
 // | `consul_key.rs` | checks for keys that Consul cannot store |
 // | `consul_environment.rs` | the `CONSUL_*` environment variables |
 // | `store_address.rs` | parsing of Consul and etcd addresses |
@@ -69,23 +69,23 @@ mod development;
 pub(crate) mod dskit;
 mod error;
 pub(crate) mod interfaces;
-mod load;
-mod masking;
+pub(crate) mod load;
+pub(crate) mod masking;
 mod profile;
 mod protection;
 pub(crate) mod reference;
 mod report;
 pub(crate) mod runtime;
-mod schema;
+pub(crate) mod schema;
 mod sections;
 pub(crate) mod spread_minimizing;
 pub(crate) mod state_file;
 pub(crate) mod store_address;
 pub(crate) mod store_names;
-mod text;
+pub(crate) mod text;
 pub(crate) mod units;
 pub(crate) mod validate;
-mod yaml_writer;
+pub(crate) mod yaml_writer;
 
 pub(crate) use self::load::layer::edit_distance;
 

@@ -27,14 +27,14 @@ use tower_service::Service;
 
 pub(crate) use self::resolver::Resolver;
 #[cfg(feature = "_tls")]
-pub(crate) use self::tls::{Tls, server_name};
+pub use self::tls::{Tls, server_name};
 use crate::tls::Reload;
 
 /// A type-erased error.
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 
 /// An established connection.
-pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {
     /// Returns whether ALPN selected HTTP/2.
     fn is_http2(&self) -> bool {
         false
@@ -54,7 +54,7 @@ impl Connection for Box<dyn Io> {
 
 /// Connects to the server of a URI. Usable directly, or as the connector of a hyper or tonic client.
 #[derive(Clone)]
-pub(crate) struct Connector {
+pub struct Connector {
     tcp: HttpConnector<Resolver>,
     resolver: Resolver,
     #[cfg(feature = "_tls")]
@@ -65,7 +65,7 @@ pub(crate) struct Connector {
 
 impl Connector {
     /// Returns a connector for plain TCP, with Nagle's algorithm disabled.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let resolver = Resolver::default();
         let mut tcp = HttpConnector::new_with_resolver(resolver.clone());
         tcp.set_nodelay(true);
@@ -90,7 +90,7 @@ impl Connector {
 
     /// Uses TLS on every connection, regardless of the URI's scheme.
     #[cfg(feature = "_tls")]
-    pub(crate) fn with_tls(self, tls: Tls) -> Self {
+    pub fn with_tls(self, tls: Tls) -> Self {
         Self { tls: Some(tls), ..self }
     }
 
@@ -100,7 +100,7 @@ impl Connector {
     }
 
     /// Opens a connection. An `https` URI is rejected if TLS is not configured.
-    pub(crate) async fn connect(&self, uri: Uri) -> Result<Box<dyn Io>, BoxError> {
+    pub async fn connect(&self, uri: Uri) -> Result<Box<dyn Io>, BoxError> {
         #[cfg(feature = "_tls")]
         if let Some(tls) = &self.tls {
             let stream = self.connect_plain(uri.clone()).await?;
@@ -160,7 +160,7 @@ impl Service<Uri> for Connector {
 }
 
 /// Returns an error and its sources, outermost first.
-pub(crate) fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+pub fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |error| (*error).source())
 }
 

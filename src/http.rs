@@ -1,6 +1,6 @@
 //! A node's HTTP interface: status pages, the JSON API under `/api/v1`, metrics and health probes.
 //!
-//! Requires the feature `http`. TLS requires `https`.
+//! Requires the feature `http`. The pages require `pages`, and TLS requires `https`.
 //!
 //! [`Api`] is a framework-independent `tower` service that turns a [`Request`](::http::Request) into a [`Response`].
 //! [`server`] is the small server that `annulus agent` runs around it. An application can also mount the API in its own
@@ -30,7 +30,7 @@
 // | `types.rs`, `types/` | request and response bodies |
 // | `route.rs`, `api.rs` | the route table and request dispatch |
 // | `handlers/` | the JSON API, metrics and probes, with one file per resource |
-// | `pages/` | HTML pages |
+// | `pages/`, `without_pages.rs` | HTML pages, and what a build without them serves instead |
 // | `auth/` | access control |
 // | `server.rs`, `server/` | the agent's server |
 // | `call.rs`, `response.rs`, `error.rs`, `sse.rs` | handler input and output; server-sent events |
@@ -39,6 +39,9 @@
 // | `axum.rs`, `actix.rs`, `until_ready.rs` | integration with an application's server |
 // | `server/connection.rs`, `server/slots.rs`, `server/tls.rs` | the built-in server's limits and TLS |
 // | `server/with_node.rs` | `NodeBuilder::serve` |
+
+// Only the pages use forms, logins and some of the handlers' helpers.
+#![cfg_attr(not(feature = "pages"), allow(dead_code))]
 
 #[cfg(feature = "actix-web")]
 pub mod actix;
@@ -49,6 +52,7 @@ pub mod axum;
 mod call;
 mod error;
 mod handlers;
+#[cfg(feature = "pages")]
 mod pages;
 mod peer_client;
 mod response;
@@ -60,7 +64,13 @@ mod store_fields;
 pub mod types;
 mod until_ready;
 
+#[cfg(not(feature = "pages"))]
+mod without_pages;
+
 pub use ::http::Method;
+
+#[cfg(not(feature = "pages"))]
+use self::without_pages as pages;
 
 pub use self::api::Api;
 pub use self::auth::admin::Admin;

@@ -121,7 +121,9 @@
 //! | `consul-tls` | no | TLS to Consul |
 //! | `etcd` | no | the etcd store |
 //! | `etcd-tls` | no | TLS to etcd |
-//! | `http` | yes | the `http` module: status pages, JSON API, metrics and a built-in server |
+//! | `http` | yes | the `http` module: JSON API, metrics and a built-in server |
+//! | `pages` | yes | the status pages of that module |
+//! | `sharding` | yes | the `sharding` module, which `messages` and `routing` also enable |
 //! | `https` | no | TLS for that server, and for its requests to other nodes |
 //! | `axum`, `actix-web` | no | mounting the pages and API in your own server |
 //! | `messages` | no | `ask` and `tell` by key between nodes, state that moves with its shard, and the modules `instances` and `rows` |
@@ -185,12 +187,11 @@ pub mod instances;
 pub mod internal;
 mod manual;
 pub mod node;
-#[cfg(feature = "_inspect")]
-mod readers;
 #[cfg(feature = "routing")]
 pub mod routing;
 #[cfg(feature = "messages")]
 pub mod rows;
+#[cfg(feature = "sharding")]
 pub mod sharding;
 pub mod stores;
 mod task;

@@ -416,6 +416,7 @@ impl Node {
     }
 
     /// Returns the node's shard tables.
+    #[cfg(feature = "sharding")]
     pub(crate) fn sharding(&self) -> &crate::actors::sharding::registry::Registry {
         &self.system.sharding
     }

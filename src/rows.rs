@@ -79,10 +79,10 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use annulus_core::rows::decisions::status::{RowsChange, RowsHealth, RowsMember, RowsStatus};
 pub use annulus_core::rows::model::error::{RowsError, RowsErrorKind};
-pub use annulus_core::rows::model::layout::ShardSizes;
 pub use annulus_core::rows::model::row::{Row, RowKey, RowStore, ScannedRow, UnreadableRow};
+pub use annulus_core::rows_status::ShardSizes;
+pub use annulus_core::rows_status::{RowsChange, RowsHealth, RowsMember, RowsStatus};
 use futures_util::{Stream, StreamExt as _};
 use tokio_util::sync::DropGuard;
 use tracing::Span;

@@ -35,12 +35,13 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 use std::time::Duration;
 
+pub use annulus_core::claims::LeaseParticipant;
 /// (Requires the feature `messages`.)
 #[cfg(feature = "messages")]
 pub use annulus_core::sharding::frame::MessageErrorKind;
 pub use annulus_core::sharding::{
-    BalancingStatus, InstanceShards, LeaseParticipant, LeaseStatus, Origin, Peer, ShardState, ShardStatus,
-    ShardingCounters, ShardingEvent, ShardingStatus, StopReason,
+    BalancingStatus, InstanceShards, LeaseStatus, Origin, Peer, ShardState, ShardStatus, ShardingCounters,
+    ShardingEvent, ShardingStatus, StopReason,
 };
 
 pub use self::actix_shards::{ActorsBuilder, StopShard};

@@ -39,7 +39,9 @@ mod validity;
 #[cfg(feature = "https")]
 pub(crate) use self::acceptor::Acceptor;
 #[cfg(feature = "_tls")]
-pub(crate) use self::connector::{Authorities, Connector, OwnCertificate};
+pub(crate) use self::connector::Connector;
+#[cfg(feature = "_tls")]
+pub use self::connector::{Authorities, OwnCertificate};
 #[cfg(feature = "_tls")]
 pub(crate) use self::handshake_error::{BadCertificate, Fault};
 #[cfg(feature = "tls")]

@@ -29,6 +29,7 @@ mod error;
 mod framing;
 pub mod io;
 mod limits;
+#[cfg(any(test, feature = "testing"))]
 mod memory;
 mod net;
 #[cfg(feature = "messages")]
@@ -61,6 +62,7 @@ pub use error::{BindError, BindErrorKind, Protocol};
 pub use framing::{Carries, Framing, FramingError, Unframed};
 pub use limits::budget::{ByteBudget, BytePermit};
 pub use limits::rate::{MemberAddresses, Rates};
+#[cfg(any(test, feature = "testing"))]
 pub use memory::{MemoryNetwork, MemoryTransport};
 #[cfg(feature = "testing")]
 pub(crate) use memory::{MemoryStream, OpenedLink};

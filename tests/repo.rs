@@ -3,11 +3,13 @@
 //! `docs/architecture.md` has the diagram. A module may import only modules to its right:
 //!
 //! ```text
-//! http → node → actors → { transport, stores } ┊ guide → migration → { swim, ring → kv } → wire → clock
+//! http → node → actors → { transport, stores } ┊ guide → migration → { swim, claims, ring → kv } → wire → clock
 //! ```
 //!
 //! The core's `Cargo.toml` keeps it free of an async runtime. `core/clippy.toml` forbids it to read clocks, start
 //! threads or generate random numbers.
+
+mod size;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,16 +38,18 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("shared_map", &[]),
             ("text", &[]),
             ("wording", &[]),
-            ("test_support", &["rows", "sharding", "swim", "kv", "ring", "wire", "clock"]),
+            ("payload", &[]),
+            ("rows_status", &[]),
+            ("claims", &["kv", "clock"]),
+            ("test_support", &["rows", "payload", "sharding", "swim", "kv", "ring", "wire", "clock"]),
             ("wire", &["clock"]),
             ("swim", &["wire", "clock", "hash"]),
             ("kv", &["wire", "clock"]),
             ("ring", &["kv", "wire", "clock"]),
-            ("sharding", &["ring", "kv", "clock"]),
-            ("rows", &["sharding", "ring", "clock"]),
-            ("migration", &["swim", "sharding", "kv", "ring", "wire", "clock", "hash"]),
+            ("sharding", &["claims", "payload", "ring", "kv", "clock"]),
+            ("rows", &["rows_status", "payload", "ring", "clock"]),
+            ("migration", &["swim", "claims", "kv", "ring", "wire", "clock", "hash"]),
             ("guide", &["migration", "swim", "ring", "wire", "kv", "clock"]),
-            ("inspect", &["migration", "ring", "kv", "clock"]),
         ],
     ),
     (
@@ -70,7 +74,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ),
             ("env", &["kv", "clock"]),
             ("histogram", &[]),
-            ("internal", &["actors", "config", "env", "http", "node", "readers", "stores", "tls", "transport", CORE]),
+            ("internal", &["actors", "config", "connector", "env", "http", "node", "stores", "tls", "transport", CORE]),
             ("manual", &[]),
             ("task", &[]),
             ("text_file", &[]),
@@ -82,7 +86,6 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("stores", &["env", "histogram", "config", "tls", "connector", CORE]),
             ("actors", &["transport", "stores", "env", "histogram", "config", "tls", CORE]),
             ("node", &["actors", "transport", "stores", "env", "histogram", "config", CORE]),
-            ("readers", &["actors", "stores", "env", "config", "tls", "connector", CORE]),
             ("sharding", &["node", "actors", "stores", "env", "config", CORE]),
             ("instances", &["node", "actors"]),
             ("rows", &["instances", "node", "actors", CORE]),
@@ -115,8 +118,20 @@ const TOOLS: &[&str] = &[
 
 /// All of `annulus-core`.
 const CORE: &str = "core";
-const CORE_MODULES: &[&str] =
-    &["clock", "wire", "swim", "kv", "ring", "migration", "guide", "sharding", "rows", "inspect"];
+const CORE_MODULES: &[&str] = &[
+    "clock",
+    "wire",
+    "swim",
+    "kv",
+    "ring",
+    "migration",
+    "guide",
+    "sharding",
+    "rows",
+    "rows_status",
+    "claims",
+    "payload",
+];
 
 #[test]
 fn modules_import_only_from_lower_layers() {
@@ -444,7 +459,7 @@ fn every_test_file_belongs_to_a_test_binary() {
 #[test]
 fn every_module_file_is_named_after_its_module() {
     let mut files = Vec::new();
-    for folder in ["benches", "cli", "core/src", "kubernetes", "src", "testkit", "tests"] {
+    for folder in ["benches", "cli", "core/src", "dskit", "kubernetes", "src", "testkit", "tests"] {
         collect(&annulus_testkit::root().join(folder), &mut files);
     }
     files.retain(|file| {

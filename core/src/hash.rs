@@ -1,4 +1,4 @@
-//! A deterministic hash map for the state machines.
+//! A deterministic hash map for the state machines, and a fixed mixing function.
 //!
 //! The standard hasher takes its keys from the operating system, so runs with the same seed would diverge. A fixed
 //! hasher would let an attacker choose colliding names. These keys come from the state machine's own random generator.
@@ -41,4 +41,13 @@ impl BuildHasher for HashKeys {
 /// Returns a hash for noticing changes within one process. It must not be stored or sent.
 pub(crate) fn digest(value: &impl std::hash::Hash) -> u64 {
     HashKeys(0, 0).hash_one(value)
+}
+
+/// One step of SplitMix64.
+#[inline]
+pub(crate) const fn mix(value: u64) -> u64 {
+    let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ (value >> 31)
 }

@@ -9,9 +9,9 @@
 //! | [`kv`] | the store contract, mergeable values, the gossip store |
 //! | [`migration`] | the multi store: mirroring, backfill, flip |
 //! | [`guide`] | guided migration: decisions, followers, the leader |
-//! | `inspect` | the verdict on the migration of a Cortex, Mimir, Loki or Tempo fleet; needs the feature `inspect` |
-//! | [`rows`] | replicated rows: layouts, quorums, comparisons |
-//! | [`sharding`] | shard tables: placement, handoff, leases |
+//! | `sharding`, `payload` | shard tables: placement, handoff, leases and messages; need the feature `sharding` |
+//! | `rows` | replicated rows: layouts, quorums, comparisons; needs the feature `rows` |
+//! | [`claims`], [`rows_status`] | the data of those two parts that every node must understand |
 //! | [`swim`] | membership: probes, suspicion, gossip, push/pull |
 //! | [`wire`] | encoding and decoding of memberlist's wire format |
 //! | [`clock`] | the time input of the state machines |
@@ -29,21 +29,25 @@
 
 pub mod backoff;
 pub mod certificate_advice;
+pub mod claims;
 pub mod clock;
 pub mod cold;
 pub mod escape;
 pub mod guide;
 mod hash;
-#[cfg(any(test, feature = "inspect"))]
-pub mod inspect;
 pub mod kv;
 pub mod migration;
 pub mod names;
+#[cfg(any(test, feature = "sharding"))]
+pub mod payload;
 pub mod plural;
 mod prefetch;
 pub mod rate;
 pub mod ring;
+#[cfg(any(test, feature = "rows"))]
 pub mod rows;
+pub mod rows_status;
+#[cfg(any(test, feature = "sharding"))]
 pub mod sharding;
 pub mod shared_map;
 pub mod swim;

@@ -70,8 +70,7 @@ pub(crate) mod tests;
 pub use self::core::MultiCore;
 pub use self::gates::table as gate_table;
 pub use self::gates::verdict::{Blocker, FlipVerdict, minor_version, verdict_of};
-#[cfg(any(test, feature = "inspect"))]
-pub(crate) use self::machines::heartbeats::{Evidence, Extra, Track, live_entry};
+pub use self::machines::heartbeats::{Evidence, Extra, Track, live_entry};
 pub use self::machines::read::catch_up::CatchUp;
 pub use self::machines::read::{MonotonicRead, MonotonicWatch, Read};
 pub use self::model::atomic_delete::{NO_ATOMIC_DELETE, lacks_atomic_delete};
@@ -85,18 +84,15 @@ pub use self::model::event::MigrationEvent;
 pub use self::model::message::PrefixListing;
 pub use self::model::message::{Input, KeyCopy, OpEffect, OpId, OpKind, OpOutcome, Output, Task, TaskId, TaskResult};
 pub use self::model::objection::Objection;
-#[cfg(any(test, feature = "inspect"))]
-pub(crate) use self::model::objection::{ppm, would_move};
-#[cfg(any(test, feature = "inspect"))]
-pub(crate) use self::model::peers::{Match, match_instances};
+pub use self::model::objection::{ppm, would_move};
+pub use self::model::peers::{Match, match_instances};
 pub use self::model::peers::{Peer, PeerKind};
 pub use self::model::problem::{MigrationFault, MigrationProblem};
 pub use self::model::progress::Progress;
 pub use self::model::queued::Queued;
 pub use self::model::record::{Record, RecordUpdate};
-pub(crate) use self::model::status::millis;
-#[cfg(any(test, feature = "inspect"))]
-pub(crate) use self::model::status::summarize_names;
+pub use self::model::status::millis;
+pub use self::model::status::summarize_names;
 pub use self::model::status::{
     BackfillStatus, Gate, GateState, LargeValue, MigrationStatus, ParitySummary, PendingFlip, RestoreStatus, Rollback,
 };

@@ -1,6 +1,6 @@
 //! Assigns a fixed number of shards to the instances of a ring, and moves them in order.
 //!
-//! Every participating node publishes a [`Claim`] on a shared [`Board`]: its weight, the shards that it runs, and a
+//! Every participating node publishes a [claim](crate::claims) on a shared board: its weight, the shards that it runs, and a
 //! digest of the participants that it considers live. [`place`] turns the live participants into a target for each
 //! shard. A node starts a shard only when all live participants have published the same digest and none claims the
 //! shard. With leases, a compare-and-swap on a linearizable store grants the shard instead.
@@ -18,10 +18,8 @@
 //! machine is suspended. Wall clocks only order an operator's pauses of balancing.
 
 mod balance;
-mod claim;
 pub mod frame;
 mod lease_status;
-mod lease_stores;
 mod leases;
 mod machine;
 mod participants;
@@ -33,14 +31,13 @@ mod table;
 pub mod transfer;
 
 pub use self::balance::{BALANCE_ROUND, LoadShares, MAX_BALANCED_SHARDS};
-pub use self::claim::{BOARD_CODEC, Board, Claim, Publication};
-pub use self::lease_status::{LeaseParticipant, LeaseStatus};
-pub use self::leases::{Lane, LeaseOrder, Operation, Record, Request, Response, Side};
+pub use self::lease_status::LeaseStatus;
+pub use self::leases::{LeaseOrder, Operation, Request, Response, Side};
 pub use self::machine::{Admission, Backlog, Endpoint, Sample, StuckPolicy};
 pub use self::machine::{Config, Input, Origin, Output, ShardMachine, ShardingEvent, StopReason, Summary};
 pub use self::machine::{Failure, LOSS_REPORTED_FOR, Search, SearchStep, SharedLoss, Source, State};
 pub use self::participants::{Pulse, RingView};
-pub use self::placement::{MAX_SHARDS, place, shard_of_key};
+pub use self::placement::{place, shard_of_key};
 pub use self::shedder::Shedder;
 pub use self::status::{BalancingStatus, InstanceShards, ShardState, ShardStatus, ShardingCounters, ShardingStatus};
 pub use self::table::{Peer, ShardTable};

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "test code may read clocks and panic")]
 
+#[cfg(any(test, feature = "rows"))]
 pub mod fuzz;
 pub mod growth;
 pub mod label_step;

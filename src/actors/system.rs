@@ -24,6 +24,7 @@ mod placement_check;
 pub(crate) mod rings;
 #[cfg(feature = "http")]
 pub(crate) mod sessions;
+#[cfg(feature = "sharding")]
 mod sharding_setup;
 pub(super) mod shutdown;
 mod spawner;
@@ -108,6 +109,7 @@ pub(crate) struct System {
     pub(crate) rings: Vec<RingEntry>,
     pub(crate) partition_rings: Vec<PartitionRingEntry>,
     /// The shard tables that the application has started.
+    #[cfg(feature = "sharding")]
     pub(crate) sharding: Arc<super::sharding::registry::Registry>,
     /// The application's callback for tenants' shard sizes, if any.
     pub(crate) shard_sizes: Option<ShardSizes>,

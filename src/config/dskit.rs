@@ -1,55 +1,16 @@
-//! Conversion of Cortex, Mimir, Loki and Tempo configurations.
+//! The settings of dskit and their Annulus equivalents.
 //!
-//! These programs use Grafana's dskit library, so they share the `memberlist`, `kvstore` and ring blocks. One table
-//! maps each setting in these blocks to its Annulus equivalent. The table drives the [`Converter`], the "dskit" column
-//! of the configuration reference, and the hint shown when an Annulus file contains a dskit key.
-//!
-//! ```
-//! use annulus::internal::dskit::{Converter, Program};
-//!
-//! let theirs = "memberlist: { join_members: [gossip-ring:7946], compression_enabled: false }";
-//! let ours = Converter::new(Program::Mimir).text(theirs).convert()?;
-//! assert!(ours.yaml.contains(r#"join_members: ["gossip-ring:7946"]"#));
-//! assert!(ours.yaml.contains("compression: none"));
-//! # Ok::<(), annulus::config::ConfigError>(())
-//! ```
+//! One table drives the "dskit" column of the configuration reference, the hint shown when an Annulus file contains a
+//! dskit key, and `annulus config convert`.
 
-// Source layout:
-//
-// | file | content |
-// |---|---|
-// | `mapping.rs` | every dskit setting and its Annulus equivalent |
-// | `programs.rs`, `rings.rs` | the targets, rings and defaults of each program |
-// | `input.rs`, `arguments.rs`, `flags.rs`, `settings.rs` | reading files and command lines |
-// | `running.rs` | the settings of a running process, for `annulus inspect`; not part of the stable API |
-// | `values.rs` | value conversion |
-// | `convert.rs`, `translate.rs`, `draft.rs`, `check.rs` | building and validating the output |
-
-mod arguments;
-mod check;
-mod convert;
-mod converted;
-mod draft;
-mod flags;
-mod input;
-mod mapping;
-mod programs;
-mod rings;
-#[cfg(feature = "_inspect")]
-pub mod running;
-mod settings;
-mod translate;
-mod values;
+pub mod mapping;
 
 use std::fmt::Write as _;
 
-pub use self::convert::Converter;
-pub use self::converted::Converted;
 use self::mapping::{BLOCKS, Block, DskitSetting, LIFECYCLER, MEMBERLIST, Mapping, PARTITION_RING, RING, STORE};
-pub use self::programs::Program;
 
 /// Top-level sections that identify a Mimir, Loki or Tempo file.
-const SECTIONS: &[&str] = &[
+pub const SECTIONS: &[&str] = &[
     "alertmanager",
     "auth_enabled",
     "backend_scheduler",
@@ -154,4 +115,46 @@ pub(super) fn without_key() -> String {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::config::schema;
+
+    #[test]
+    fn every_key_in_the_conversion_table_exists_in_the_schema() {
+        let named = BLOCKS.iter().flat_map(|block| block.settings);
+        let named = named.filter_map(|setting| match setting.mapping {
+            Mapping::Key(key) | Mapping::Part(key, _) => Some(key),
+            Mapping::Instead(_) | Mapping::Nothing(_) => None,
+        });
+        let missing: BTreeSet<&str> = named.filter(|key| schema::find(key).is_none()).collect();
+        assert!(
+            missing.is_empty(),
+            "src/config/dskit/mapping.rs names {missing:?}, which are not in the schema: were they renamed?"
+        );
+    }
+
+    #[test]
+    fn dskit_keys_get_a_hint_with_the_annulus_equivalent() {
+        for (path, part) in [
+            ("memberlist.compression_enabled", "memberlist.compression: none"),
+            ("memberlist.acquire_writer_timeout", "remove it, because"),
+            ("kv.consul.http_client_timeout", "heartbeat_timeout"),
+            ("rings[].instance_addr", "node.address"),
+            ("rings[].instance_id", "write node.id"),
+            ("rings[].availability_zone", "write node.zone"),
+            ("rings[].kvstore", "`kv`"),
+            ("partition_rings[].kvstore", "`kv`"),
+            ("kvstore", "`kv`"),
+            ("lifecycler", "`rings`"),
+            ("multi_kv_config", "runtime_config.file"),
+            ("ingester", "annulus config convert"),
+        ] {
+            assert!(instead(path).is_some_and(|text| text.contains(part)), "{path}: {:?}", instead(path));
+        }
+        for path in ["memberlist.bind_prot", "kv.acl_token", "rings[].nmae", "membrelist", "node.ingester"] {
+            assert_eq!(instead(path), None, "{path}");
+        }
+    }
+}

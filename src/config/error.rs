@@ -45,6 +45,14 @@ pub struct ConfigProblem {
     pub reason: String,
 }
 
+impl ConfigProblem {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn new(key: String, reason: String) -> Self {
+        Self { key, reason }
+    }
+}
+
 impl fmt::Display for ConfigProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.key, self.reason)

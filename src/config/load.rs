@@ -1,7 +1,7 @@
 //! Merges layers into a [`Config`]. In increasing precedence: defaults, presets, files, environment, `--set`.
 
 pub(super) mod erased;
-pub(super) mod expand_env;
+pub(crate) mod expand_env;
 mod ignored;
 pub(super) mod layer;
 
@@ -343,7 +343,7 @@ impl Loaded {
 }
 
 /// Loads and validates a YAML string as if it were the content of `file`.
-pub(super) fn check_text(text: &str, file: &Path, expand: Option<&Variables>) -> Result<Loaded, ConfigError> {
+pub fn check_text(text: &str, file: &Path, expand: Option<&Variables>) -> Result<Loaded, ConfigError> {
     let table = parse_text(text.as_bytes(), FileFormat::Yaml, file, expand, &mut Vec::new())?;
     let mut sources = Sources::default();
     sources.add_table(Origin::File(file.to_owned()), &table, Some(&[]))?;
@@ -357,7 +357,7 @@ fn invalid(key: &str, reason: String) -> ConfigError {
 }
 
 /// Reads a configuration file.
-pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, ConfigError> {
+pub fn read_file(path: &Path) -> Result<Vec<u8>, ConfigError> {
     text::read(path, text::MAX_FILE_BYTES).map_err(ConfigError::File)
 }
 

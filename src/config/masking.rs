@@ -42,7 +42,7 @@ fn cut(text: &str, end: usize) -> String {
 }
 
 /// Like [`value`], for a list.
-pub(super) fn values(texts: &[String]) -> Vec<String> {
+pub fn values(texts: &[String]) -> Vec<String> {
     texts.iter().map(|text| value(text)).collect()
 }
 

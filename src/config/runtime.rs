@@ -70,8 +70,8 @@ impl RuntimeConfig {
     }
 
     /// Parses several files. The settings of a later file replace those of an earlier one.
-    #[cfg_attr(not(feature = "_inspect"), allow(dead_code))]
-    pub(super) fn parse_merged(files: &[(&Path, &[u8])]) -> Result<Self, RuntimeError> {
+    #[doc(hidden)]
+    pub fn parse_merged(files: &[(&Path, &[u8])]) -> Result<Self, RuntimeError> {
         let mut merged = document::Document::default();
         for (file, bytes) in files {
             merged.merge(document::Document::parse(&document::decode(bytes, file)?, file, &[])?);

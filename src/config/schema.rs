@@ -108,7 +108,7 @@ pub(super) use section;
 
 /// The type of value that a key accepts.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// `true` or `false`.
     Bool,
     /// An integer in this inclusive range.
@@ -139,7 +139,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Describes the type for the reference and for error messages.
-    pub(crate) fn describe(self) -> String {
+    pub fn describe(self) -> String {
         match self {
             Self::Bool => "true or false".to_owned(),
             Self::Integer(0, PORT_MAX) => "a port, 0 to 65535".to_owned(),
@@ -160,7 +160,7 @@ impl Kind {
     }
 
     /// Returns `true` if the value must not appear in messages.
-    pub(crate) fn is_secret(self) -> bool {
+    pub fn is_secret(self) -> bool {
         matches!(self, Self::Secret | Self::SecretList)
     }
 }
@@ -257,23 +257,23 @@ impl Setting for Vec<PartitionRingConfig> {
 
 /// One key.
 #[derive(Debug)]
-pub(crate) struct KeySchema {
+pub struct KeySchema {
     /// The dotted key. `rings[].name` stands for that key in every ring.
-    pub(crate) path: String,
+    pub path: String,
     /// The accepted values.
-    pub(crate) kind: Kind,
+    pub kind: Kind,
     /// The description shown to operators.
     pub(crate) meaning: &'static str,
 }
 
 /// Names of the top-level fields that are lists of sections.
-pub(super) const LISTS: [&str; 2] = ["rings", "partition_rings"];
+pub const LISTS: [&str; 2] = ["rings", "partition_rings"];
 
 const PORT_MAX: u64 = u16::MAX as u64;
 const U32_MAX: u64 = u32::MAX as u64;
 
 /// All keys in field order, which is also the order of the reference.
-pub(crate) static KEYS: LazyLock<Vec<KeySchema>> = LazyLock::new(|| {
+pub static KEYS: LazyLock<Vec<KeySchema>> = LazyLock::new(|| {
     let mut keys = Vec::new();
     collect("", super::Config::SHAPE, "", &mut keys);
     keys
@@ -294,7 +294,7 @@ fn collect(path: &str, shape: Shape, meaning: &'static str, into: &mut Vec<KeySc
 }
 
 /// Returns the key with this normalised name.
-pub(crate) fn find(path: &str) -> Option<&'static KeySchema> {
+pub fn find(path: &str) -> Option<&'static KeySchema> {
     KEYS.iter().find(|key| key.path == path)
 }
 
@@ -304,7 +304,7 @@ pub(crate) fn is_section(path: &str) -> bool {
 }
 
 /// Returns the distinct names directly under a section. `""` is the root.
-pub(crate) fn children(section: &str) -> Vec<&'static str> {
+pub fn children(section: &str) -> Vec<&'static str> {
     let mut names = Vec::new();
     for key in KEYS.iter() {
         let rest = if section.is_empty() {

@@ -6,7 +6,7 @@ use super::load::layer::edit_distance;
 use super::{StoreKind, StoreName};
 
 /// Returns the accepted names as "one of …", with the name closest to `given` if that looks like a typo.
-pub(crate) fn expected(given: &str, custom: &[StoreName]) -> String {
+pub fn expected(given: &str, custom: &[StoreName]) -> String {
     let mut known: Vec<&str> = StoreKind::VARIANTS.to_vec();
     known.extend(custom.iter().map(StoreName::as_str));
     let given = given.to_lowercase();

@@ -3,11 +3,11 @@
 //! Parsers are recursive, and a YAML alias copies a node. A small file could therefore overflow the stack or exhaust
 //! memory, so size, nesting and alias expansion are limited. A parser panic is returned as an error.
 
-pub(super) mod hidden;
+pub(crate) mod hidden;
 pub(super) mod json;
 mod merge;
 mod tree;
-pub(super) mod yaml;
+pub(crate) mod yaml;
 
 use std::borrow::Cow;
 use std::io::ErrorKind;
@@ -31,7 +31,7 @@ const MAX_TOML_DOTS: usize = 512;
 const MAX_WARNINGS: usize = 16;
 
 /// The top level of a file.
-pub(super) type TopLevel = Map<String, Value>;
+pub type TopLevel = Map<String, Value>;
 
 /// Reads a regular file of at most `limit` bytes, following symbolic links.
 pub(super) fn read(path: &Path, limit: u64) -> Result<Vec<u8>, FileError> {
@@ -45,7 +45,7 @@ pub(super) fn read(path: &Path, limit: u64) -> Result<Vec<u8>, FileError> {
 }
 
 /// Decodes the content of a file and normalises its line ends.
-pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
     Ok(match annulus_core::text::decode(bytes).map_err(|error| error.to_string())? {
         Cow::Borrowed(text) => with_line_feeds(text),
         Cow::Owned(text) => Cow::Owned(with_line_feeds(&text).into_owned()),
@@ -73,18 +73,17 @@ pub(super) fn parse(text: &str, format: FileFormat, warnings: &mut Vec<ConfigPro
 }
 
 /// Parses a YAML document in which every scalar but null is a string, so that `007` and `2.10` keep their text.
-#[cfg_attr(not(feature = "_inspect"), allow(dead_code))]
-pub(super) fn parse_verbatim(text: &str) -> Result<TopLevel, String> {
+pub fn parse_verbatim(text: &str) -> Result<TopLevel, String> {
     only_document(parse_documents(text)?)
 }
 
 /// Like [`parse_verbatim`], but returns every document that is not empty.
-pub(super) fn parse_documents(text: &str) -> Result<Vec<TopLevel>, String> {
+pub fn parse_documents(text: &str) -> Result<Vec<TopLevel>, String> {
     tree::build(text, true, &mut Vec::new())?.into_iter().map(merge::merged).collect()
 }
 
 /// Returns the document of a file that must have at most one.
-pub(super) fn only_document(mut documents: Vec<TopLevel>) -> Result<TopLevel, String> {
+pub fn only_document(mut documents: Vec<TopLevel>) -> Result<TopLevel, String> {
     if documents.len() > 1 {
         return Err("the file has several YAML documents, separated by `---`; keep one, or merge them".to_owned());
     }

@@ -230,7 +230,7 @@ pub(crate) mod optional_duration {
 }
 
 /// Splits a comma-separated list, as dskit's command-line flags do.
-pub(crate) fn split_list(text: &str) -> impl Iterator<Item = &str> {
+pub fn split_list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 

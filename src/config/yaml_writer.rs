@@ -3,7 +3,7 @@
 use annulus_core::escape::{is_hidden, printable};
 
 /// One line of output.
-pub(super) enum Line<'a> {
+pub enum Line<'a> {
     /// A dotted key such as `rings[0].name`, its value as YAML, and a trailing comment.
     Key(&'a str, &'a str, &'a str),
     /// Like `Key`, but commented out. It must not be the first key of a list item.
@@ -13,7 +13,7 @@ pub(super) enum Line<'a> {
 }
 
 /// Renders the lines as YAML. Lines of the same section must be adjacent.
-pub(super) fn yaml<'a>(lines: impl IntoIterator<Item = Line<'a>>) -> String {
+pub fn yaml<'a>(lines: impl IntoIterator<Item = Line<'a>>) -> String {
     let mut out = String::new();
     let mut open: Vec<String> = Vec::new();
     for line in lines {

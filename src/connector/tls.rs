@@ -20,7 +20,7 @@ struct HandshakeError(String);
 
 /// The TLS settings of a client. The files are checked for changes before each handshake.
 #[derive(Clone)]
-pub(crate) struct Tls {
+pub struct Tls {
     connector: Arc<tls::Connector>,
     server_name: Option<ServerName<'static>>,
     explanation: Arc<Explanation>,
@@ -28,7 +28,7 @@ pub(crate) struct Tls {
 
 impl Tls {
     /// Loads the certificate files. `whose` names the server in logs, and `alpn` lists the protocols to offer.
-    pub(crate) fn new(
+    pub fn new(
         whose: &'static str,
         alpn: &'static [&'static str],
         authorities: Authorities,
@@ -39,7 +39,7 @@ impl Tls {
     }
 
     /// Sets the name expected in server certificates. `None` expects the host of each URI.
-    pub(crate) fn with_server_name(self, server_name: Option<ServerName<'static>>) -> Self {
+    pub fn with_server_name(self, server_name: Option<ServerName<'static>>) -> Self {
         Self { server_name, ..self }
     }
 
@@ -84,7 +84,7 @@ impl Io for TlsStream<Box<dyn Io>> {
 }
 
 /// Parses a host name or IP address. An IPv6 address may have brackets.
-pub(crate) fn server_name(name: &str) -> Result<ServerName<'static>, String> {
+pub fn server_name(name: &str) -> Result<ServerName<'static>, String> {
     ServerName::try_from(name.trim_matches(['[', ']']).to_owned())
         .map_err(|_| format!("{name:?} is not a valid TLS server name"))
 }

@@ -19,7 +19,7 @@ use super::api::Api;
 use super::auth::caller::{Caller, OverTls};
 use super::call::wants_page;
 use super::error::ApiError;
-use super::pages::redirect_to_directory;
+use super::response::redirect_to_directory;
 use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::node::Node;
 

@@ -19,7 +19,7 @@ use super::auth::session::{Session, constant_time_eq};
 use super::call::{Call, Form, wants_page};
 use super::error::ApiError;
 use super::pages;
-use super::response::Response;
+use super::response::{Response, redirect_to_directory};
 use super::route::{Route, RouteMatch};
 use super::sse::{self, Streams};
 use super::state::{ApiShared, FleetCache};
@@ -110,7 +110,7 @@ impl Api {
         let (head, body) = request.into_parts();
         let head = Arc::new(head);
         let path = match head.uri.path().strip_prefix(&*self.prefix) {
-            Some("") if wants_page(&head.headers) => return pages::redirect_to_directory(&self.prefix),
+            Some("") if wants_page(&head.headers) => return redirect_to_directory(&self.prefix),
             Some("") => "/",
             Some(path) if path.starts_with('/') => path,
             _ => "",

@@ -16,8 +16,7 @@ use tower_service::Service;
 use super::api::Api;
 use super::auth::caller::Caller;
 use super::call::wants_page;
-use super::pages::redirect_to_directory;
-use super::response::Response;
+use super::response::{Response, redirect_to_directory};
 use crate::node::Node;
 
 /// Returns a router with the node's pages and API. Mount it under any path with [`Router::nest_service`]. Do not use

@@ -16,6 +16,13 @@ pub(super) mod messages;
 pub(super) mod migration;
 pub(super) mod partitions;
 pub(super) mod rings;
+#[cfg(feature = "messages")]
 pub(super) mod rows;
 pub(super) mod settings;
+#[cfg(feature = "sharding")]
 pub(super) mod shards;
+#[cfg(not(feature = "messages"))]
+pub(super) mod without_rows;
+
+#[cfg(not(feature = "messages"))]
+pub(super) use self::without_rows as rows;

@@ -34,7 +34,8 @@ mod parts;
 pub(super) mod ring;
 pub(super) mod rings;
 pub(super) mod settings;
+#[cfg(feature = "sharding")]
 pub(super) mod shards;
 pub(super) mod store;
 
-pub(super) use self::layout::{failure, redirect_to_directory};
+pub(super) use self::layout::failure;

@@ -2,7 +2,8 @@
 
 use std::convert::Infallible;
 
-use ::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use ::http::StatusCode;
+use ::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION, X_CONTENT_TYPE_OPTIONS};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use http_body_util::combinators::UnsyncBoxBody;
@@ -63,5 +64,22 @@ fn response(content_type: &'static str, body: Body) -> Response {
     // untrusted values as HTML.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+/// Redirects after a form submission, so that "back" and "reload" do not repeat it.
+pub(super) fn see_other(location: &str) -> Result<Response, ApiError> {
+    let location = HeaderValue::try_from(location).map_err(|error| ApiError::internal(error.to_string()))?;
+    let mut response = text("");
+    *response.status_mut() = StatusCode::SEE_OTHER;
+    response.headers_mut().insert(LOCATION, location);
+    Ok(response)
+}
+
+/// Redirects to the mount point with a trailing slash, which the overview page's relative links need.
+pub(super) fn redirect_to_directory(path: &str) -> Response {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    let mut response = see_other(&format!("./{name}/")).unwrap_or_else(Response::from);
+    *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
     response
 }

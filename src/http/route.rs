@@ -11,9 +11,11 @@ use futures_util::future::BoxFuture;
 
 use super::call::{Call, decode};
 use super::error::ApiError;
+#[cfg(feature = "sharding")]
+use super::handlers::shards;
 use super::handlers::{
     actors, backup, catch_up, events, explain, fleet, health, keys, kv, labels, members, messages, migration,
-    partitions, rings, rows, shards,
+    partitions, rings, rows,
 };
 use super::pages;
 use super::response::{Response, json};
@@ -74,8 +76,8 @@ macro_rules! kind {
 }
 
 macro_rules! routes {
-    ($($path:literal $about:literal { $($method:ident $handler:path),+ } $($kind:ident)?)+) => {
-        &[$(Route {
+    ($($(#[$gate:meta])? $path:literal $about:literal { $($method:ident $handler:path),+ } $($kind:ident)?)+) => {
+        &[$($(#[$gate])? Route {
             path: $path,
             about: $about,
             handlers: &[$((Method::$method, |call| Box::pin($handler(call)))),+],
@@ -94,11 +96,14 @@ pub static ROUTES: &[Route] = routes! {
     "/ready" "readiness: every ring is read and ready, and the node is not leaving" { GET health::ready } probe
     "/api/v1/verdict" "healthy, degraded or failing, with the cause and its effect" { GET health::verdict }
     "/api/v1/problems" "this node's current problems" { GET health::problems }
+    #[cfg(feature = "pages")]
     "/explain" "page of problem codes and alerts; JSON as /api/v1/explain" { GET pages::explain::list }
+    #[cfg(feature = "pages")]
     "/explain/{code}" "page of one problem code or alert; JSON as /api/v1/explain/{code}" { GET pages::explain::show }
     "/api/v1/explain" "meaning and remedy of every problem code and alert" { GET explain::list }
     "/api/v1/explain/{code}" "meaning and remedy of one problem code or alert" { GET explain::show }
     "/metrics" "metrics, as Prometheus text or OpenMetrics" { GET health::metrics } probe
+    #[cfg(feature = "pages")]
     "/memberlist" "members page; JSON as /api/v1/members" { GET pages::members::list }
     "/api/v1/members" "members of the gossip cluster" { GET members::list }
     "/api/v1/messages" "list or clear the gossip message history" { GET messages::list, DELETE messages::forget } values
@@ -110,7 +115,9 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/keys" "list gossip key IDs, or install a key" { GET keys::list, POST keys::install }
     "/api/v1/keys/{id}" "remove a gossip key" { DELETE keys::remove }
     "/api/v1/keys/{id}/use" "encrypt with a gossip key" { POST keys::make_primary }
+    #[cfg(feature = "pages")]
     "/ring" "ring list page; JSON as /api/v1/rings" { GET pages::rings::list }
+    #[cfg(feature = "pages")]
     "/ring/{name}" "ring page; JSON as /api/v1/rings/{name}; POST forget=ID removes an instance" {
         GET pages::ring::show, POST pages::ring::submit
     }
@@ -126,6 +133,7 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/rings/{name}/rows/{rows}" "one set of replicated rows" { GET rows::show }
     "/api/v1/rings/{name}/rows/{rows}/found" "create the first layout" { POST rows::found }
     "/api/v1/rings/{name}/rows/{rows}/accept-loss" "give up lost disks" { POST rows::accept_loss }
+    #[cfg(feature = "pages")]
     "/partition-ring/{name}" "partition ring page; JSON as /api/v1/partition-rings/{name}" {
         GET pages::partitions::show, POST pages::partitions::submit
     }
@@ -133,14 +141,19 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/partition-rings/{name}" "one partition ring" { GET partitions::show }
     "/api/v1/partition-rings/{name}/{partition}" "change or lock the state of a partition" { PUT partitions::change }
     "/api/v1/partition-rings/{name}/forget/{id*}" "remove an owner that will not come back" { POST partitions::forget }
+    #[cfg(all(feature = "pages", feature = "sharding"))]
     "/shards" "shards page; JSON as /api/v1/shards" { GET pages::shards::show, POST pages::shards::submit }
+    #[cfg(feature = "sharding")]
     "/api/v1/shards" "shard tables, with each shard's owner, epoch and moves" { GET shards::list }
+    #[cfg(feature = "sharding")]
     "/api/v1/shards/drain" "move this node's shards to other instances (PUT), or accept shards again (DELETE)" {
         PUT shards::drain, DELETE shards::resume
     }
+    #[cfg(feature = "sharding")]
     "/api/v1/shards/balancing/pause" "pause placement by load on all instances (PUT), or resume it (DELETE)" {
         PUT shards::pause_balancing, DELETE shards::resume_balancing
     }
+    #[cfg(feature = "sharding")]
     "/api/v1/shards/leases" "move the leases to another store (PUT), or cancel the move (DELETE)" {
         PUT shards::move_leases, DELETE shards::cancel_lease_move
     }
@@ -151,10 +164,13 @@ pub static ROUTES: &[Route] = routes! {
     } values
     "/api/v1/export" "a backup of the application's values" { GET backup::export } values
     "/api/v1/import" "add or replace keys from a backup" { POST backup::import } import
+    #[cfg(feature = "pages")]
     "/store" "key list page; JSON as /api/v1/kv" { GET pages::store::list } values
+    #[cfg(feature = "pages")]
     "/store/{key*}" "key page; JSON as /api/v1/kv/{key}" {
         GET pages::store::show, POST pages::store::form::write
     } values
+    #[cfg(feature = "pages")]
     "/migration" "migration page; JSON as /api/v1/migration" {
         GET pages::migration::status, POST pages::migration::order::submit
     } values
@@ -175,6 +191,7 @@ pub static ROUTES: &[Route] = routes! {
         GET migration::guide, POST migration::lead
     } values
     "/api/v1/migration/log" "decision log of the guided migration" { GET migration::log } values
+    #[cfg(feature = "pages")]
     "/actors" "actors page; JSON as /api/v1/actors" {
         GET pages::actors::list, POST pages::actors::drill
     }
@@ -182,8 +199,11 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/drills/{actor*}" "inject a fault into an actor" { POST actors::drill }
     "/config" "effective configuration with secrets hidden, as a page or JSON" { GET pages::settings::config }
     "/runtime_config" "last loaded runtime configuration, as a page or JSON" { GET pages::settings::runtime_config }
+    #[cfg(feature = "pages")]
     "/login" "log in with the admin token" { GET pages::login::show, POST pages::login::log_in } login
+    #[cfg(feature = "pages")]
     "/logout" "log out" { POST pages::login::log_out }
+    #[cfg(feature = "pages")]
     "/assets/{file}" "the pages' style sheet, script and icon" { GET pages::assets::show }
     "/api/v1/events" "this node's events, as server-sent events" { GET events::list }
 };

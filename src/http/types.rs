@@ -4,6 +4,7 @@
 
 mod fleet;
 mod rows;
+#[cfg(feature = "sharding")]
 mod shards;
 mod store;
 
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::fleet::{Fleet, FleetNode, RingSummary, Summary};
 pub use self::rows::{LostDisks, RowSets, RowsProgress};
+#[cfg(feature = "sharding")]
 pub use self::shards::{ShardDrain, ShardTables};
 pub use self::store::{
     CatchUp, Deleted, GossipedMessage, Imported, Messages, MessagesForgotten, StoreChange, StoreEntry, StoreKeys,
@@ -36,7 +38,7 @@ pub use annulus_core::migration::{Gate, MigrationStatus, ParityReport, Rollback}
 pub use annulus_core::ring::fleet::{ListedNode, NodeState};
 pub use annulus_core::ring::partition::PartitionState;
 pub use annulus_core::ring::{InstanceState, Operation};
-pub use annulus_core::rows::decisions::status::{RowsChange, RowsHealth, RowsMember, RowsStatus};
+pub use annulus_core::rows_status::{RowsChange, RowsHealth, RowsMember, RowsStatus};
 pub use annulus_core::swim::{NodeRole, ProbeWay};
 pub use annulus_core::wire::message::MemberState;
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use annulus_core::claims::lease_record::{Lane, Record};
+use annulus_core::claims::{BOARD_CODEC, Board, board_codec};
 use annulus_core::guide::Stage;
 use annulus_core::kv::codec::Scope;
 use annulus_core::kv::{Store, StoreError, StoreKind};
@@ -9,12 +11,10 @@ use annulus_core::migration::data_loss::VolatileNodes;
 use annulus_core::migration::retirement::{Retirement, Survey, TableSurvey};
 use annulus_core::migration::{Peer, Side, TableKey, TablePart};
 use annulus_core::ring::Desc;
-use annulus_core::sharding::{BOARD_CODEC, Board, Lane, Record};
 use annulus_core::wire::message::MemberState;
 
 use super::Node;
 use crate::actors::migration::mirror::shared::MirrorShared;
-use crate::actors::sharding::registry::board_codec;
 
 /// The time for all reads from one store. A status request must not wait long for a store that is down.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -31,6 +31,7 @@ use crate::actors::ring::watcher::shadow::ShadowRing;
 use crate::actors::ring::watcher::shared::RingShared;
 #[cfg(feature = "messages")]
 use crate::actors::rows::registry::RingRows;
+#[cfg(feature = "sharding")]
 use crate::actors::sharding::registry::Registry;
 use crate::actors::supervision::ask::ask;
 use crate::actors::system::System;
@@ -78,6 +79,7 @@ pub struct RingHandle {
     /// The state of the mirror actor, which gives access to both stores. `None` unless `kv.store` is `multi`.
     mirror: Option<Arc<MirrorShared>>,
     shard_sizes: Option<ShardSizes>,
+    #[cfg(feature = "sharding")]
     sharding: Arc<Registry>,
     #[cfg(feature = "messages")]
     rows: Arc<RingRows>,
@@ -97,6 +99,7 @@ impl RingHandle {
             store,
             mirror: system.mirror.clone(),
             shard_sizes: system.shard_sizes.clone(),
+            #[cfg(feature = "sharding")]
             sharding: system.sharding.clone(),
             #[cfg(feature = "messages")]
             rows: entry.rows.clone(),
@@ -285,6 +288,7 @@ impl RingHandle {
 
     /// Returns the node's registry of shard tables, and this ring's shared state, from which a table reads the
     /// instances.
+    #[cfg(feature = "sharding")]
     pub(crate) const fn sharding(&self) -> (&Arc<Registry>, &Arc<RingShared>) {
         (&self.sharding, &self.shared)
     }

@@ -182,6 +182,7 @@ fn notices(system: &System) -> Vec<Notice> {
     found.extend(windows.map(|window| notices::REMOVAL_WINDOW_SHORT.with(short_window_text(&window))));
     found.extend(system.gossip_store().iter().flat_map(|gossip| gossip.disk_notices()));
     found.extend(durability::notice(system));
+    #[cfg(feature = "sharding")]
     found.extend(system.sharding.tables().iter().filter_map(|table| table.hot_shard_notice()));
     let memberlist = &system.config.memberlist;
     let requires_key = !memberlist.encryption_keys.is_empty() && memberlist.gossip_verify_incoming;

@@ -21,7 +21,7 @@ use super::validity::{first_to_expire, span};
 
 /// The certificate authorities to trust.
 #[derive(Clone, Debug)]
-pub(crate) enum Authorities {
+pub enum Authorities {
     /// The operating system's trust store.
     System {
         /// The setting for a CA file, suggested in the error if the trust store is empty.
@@ -35,14 +35,14 @@ pub(crate) enum Authorities {
 
 /// Paths of the local certificate and its private key.
 #[derive(Clone, Debug)]
-pub(crate) struct OwnCertificate {
+pub struct OwnCertificate {
     pub(crate) cert: PathBuf,
     pub(crate) key: PathBuf,
 }
 
 impl OwnCertificate {
     /// Combines two optional settings. Fails if only one of them is set.
-    pub(crate) fn from_paths(cert: Option<PathBuf>, key: Option<PathBuf>) -> Result<Option<Self>, String> {
+    pub fn from_paths(cert: Option<PathBuf>, key: Option<PathBuf>) -> Result<Option<Self>, String> {
         match (cert, key) {
             (Some(cert), Some(key)) => Ok(Some(Self { cert, key })),
             (None, None) => Ok(None),

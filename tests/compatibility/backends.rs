@@ -23,7 +23,7 @@ use annulus::node::GuideOrder;
 use annulus::sharding::{LeaseStore, OwnedShard, ShardState, ShardStatus, Sharding, ShardingBuilder};
 use annulus::stores::backend::{Backend, Consistency};
 use annulus::testing::{Cluster, ClusterBuilder, MemoryBackend, RING};
-use annulus_core::sharding::{Lane, Record};
+use annulus_core::claims::lease_record::{Lane, Record};
 use annulus_testkit::checks::releases::{recording, released};
 use annulus_testkit::cluster::guided::wait_for;
 use base64::prelude::{BASE64_STANDARD, Engine as _};

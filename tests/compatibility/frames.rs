@@ -16,9 +16,8 @@ use annulus_core::clock::Now;
 use annulus_core::kv::gossip::{GossipConfig, GossipStore, Input, Output};
 use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::kv::{Codecs, LwwMap, Value};
-use annulus_core::sharding::frame::{
-    Frame, MAX_MESSAGE, MessageErrorKind, Request, RequestId, Verb, from_payload, to_payload,
-};
+use annulus_core::payload::{from_payload, to_payload};
+use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, MessageErrorKind, Request, RequestId, Verb};
 use annulus_core::sharding::transfer::{Manifest, Position, Query, Receipt};
 use annulus_core::swim::{Durable, Mirroring, RemovalWindow, Trailer};
 use annulus_core::wire::compact::{

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulus::config::{Compression, Config, Placement, RingConfig, StoreKind, TransportKind};
-use annulus::internal::dskit::{Converted, Converter, Program};
+use annulus_dskit::convert::{Converted, Converter, Program};
 
 const SEEDS: &str = "memberlist: {join_members: [seed]}\n";
 

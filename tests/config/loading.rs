@@ -10,8 +10,8 @@ use annulus::config::{
     RuntimeConfig, StoreKind, StoreName,
 };
 use annulus::internal::configuration_reference;
-use annulus::internal::dskit::{Converter, Program};
 use annulus::internal::runtime::RuntimeError;
+use annulus_dskit::convert::{Converter, Program};
 use proptest::prelude::*;
 use tempfile::TempDir;
 

@@ -9,8 +9,8 @@ use annulus::config::{
     Config, ConfigError, ConfigProblem, ConfigReport, FileError, MultiKvConfig, RuntimeConfig, StoreName,
 };
 use annulus::http::Server;
-use annulus::internal::dskit::{Converter, Program};
 use annulus::internal::runtime::{MAX_RUNTIME_FILE_BYTES, Poll, RuntimeError, RuntimeLoader};
+use annulus_dskit::convert::{Converter, Program};
 use annulus_testkit::certificates::{Authority, MemberFiles, days_ago, in_days};
 use flate2::Compression;
 use flate2::write::GzEncoder;

@@ -8,8 +8,8 @@ use annulus::instances::{InstanceActorError, InstanceActors, InstanceActorsBuild
 use annulus::sharding::MessageErrorKind::{self, *};
 use annulus::testing::{Cluster, ClusterBuilder, MemoryBackend, RING};
 use annulus::wire::Key;
-use annulus_core::ring::Instance;
-use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, Request, Verb, to_payload};
+use annulus_core::payload::to_payload;
+use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, Request, Verb};
 use annulus_testkit::certificates::{Authority, MemberFiles};
 use futures_util::future::{join, join_all};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};

@@ -1,6 +1,6 @@
 //! `annulus inspect`: reads a Cortex, Mimir, Loki or Tempo fleet, and reports whether its next migration step is safe.
 //!
-//! The verdict comes from [`annulus_core::inspect`]. These modules collect the evidence. None of them can write to a
+//! The verdict comes from [`annulus_dskit::inspect`]. These modules collect the evidence. None of them can write to a
 //! store or a process.
 //!
 //! | file | job |
@@ -49,7 +49,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use annulus_core::clock::Now;
-use annulus_core::inspect::Safety;
+use annulus_dskit::inspect::Safety;
 use serde_json::json;
 
 use self::access::Access;

@@ -21,12 +21,12 @@ use std::path::Path;
 use annulus::http::types::{StoreEntry, StoreKeys, Written};
 use annulus::internal::MAX_BODY;
 use annulus_core::escape::shell_word;
-use annulus_core::kv::{StoreKind, json};
+use annulus_core::kv::json;
 use anyhow::{anyhow, ensure};
 use clap::Subcommand;
 use reqwest::Method;
 
-use crate::client::{ApiResponse, Client, NodeArgs, encode, segment};
+use crate::client::{ApiResponse, NodeArgs, encode, segment};
 use crate::input;
 use crate::output::log::print_stderr;
 use crate::output::{Format, escape, key_name, optional, pretty};

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use annulus::config::Config;
-use annulus::internal::dskit::{Converter, Program};
 use annulus::ring::InstanceState;
 use annulus::{Node, RingHandle};
+use annulus_dskit::convert::{Converter, Program};
 use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::cluster::fleet::until_with_state;
 use annulus_testkit::peers::dskit::DskitPeer;

@@ -15,8 +15,8 @@ use std::time::SystemTime;
 
 use annulus::kv::{Codec as _, Value as StoredValue};
 use annulus::ring::Desc;
-use annulus_core::inspect::Ownership;
 use annulus_core::ring::{Instance, RingCodec};
+use annulus_dskit::inspect::Ownership;
 use annulus_testkit::certificates::{Authority, MemberFiles};
 use annulus_testkit::checks::releases::{Facts, assert_compatible, recording, released};
 use annulus_testkit::cluster::agent::{Agent, annulus_command};

@@ -119,10 +119,9 @@ struct Difference {
     theirs: Option<Instance>,
 }
 
-#[cfg(any(test, feature = "inspect"))]
 impl Differences {
     /// Records one comparison of two rings, without measuring ownership.
-    pub(crate) fn update(&mut self, one: &Desc, other: &Desc, now: Instant) {
+    pub fn update(&mut self, one: &Desc, other: &Desc, now: Instant) {
         let mut before = std::mem::take(&mut self.0);
         for (id, _) in one.live().chain(other.live().filter(|(id, _)| live(one, id).is_none())) {
             let (ours, theirs) = (live(one, id), live(other, id));
@@ -133,7 +132,7 @@ impl Differences {
     }
 
     /// Iterates over the instances that differed in the last comparison, with the time since which they have.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, Instant)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&str, Instant)> {
         self.0.iter().map(|(id, difference)| (&**id, difference.since))
     }
 }

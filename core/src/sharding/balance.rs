@@ -1,14 +1,13 @@
 //! Places shards by load.
 //!
 //! Each owner measures its shards' loads in a [`Window`], and reports them in its claim. The first live participant
-//! runs the [`Planner`], and publishes a [`Plan`] when a node carries too much. Every node computes the targets from
+//! runs the [`Planner`], and publishes a [`Plan`](crate::claims::plan::Plan) when a node carries too much. Every node computes the targets from
 //! the plan and the [`Fleet`]. The plan's hash is part of the view's digest, so a view still has one target for each
 //! shard. Either side of a move can call it off, by publishing the next plan.
 
 mod fleet;
 mod layout;
 mod load;
-mod pause;
 mod plan;
 mod planner;
 mod shares;
@@ -16,9 +15,7 @@ mod shares;
 use std::time::Duration;
 
 pub(super) use self::fleet::{Fleet, Instance};
-pub(super) use self::load::{Load, Window};
-pub(super) use self::pause::PauseStamp;
-pub(super) use self::plan::{Content, FLEET_BITS, GENERATION_BITS, Plan, TAG_BITS};
+pub(super) use self::load::Window;
 pub(super) use self::planner::Planner;
 pub use self::shares::LoadShares;
 

@@ -3,9 +3,6 @@
 //! A frame is its length as a `u32`, a kind byte, and the fields of its [`Frame`] variant in order. Numbers are
 //! big-endian. A name or label follows its length as a `u16`. A payload or text extends to the end of the frame.
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 /// The maximum size of an encoded message or reply, in bytes.
 pub const MAX_MESSAGE: usize = 1 << 20;
 /// The maximum size of a response, in bytes. It exceeds [`MAX_MESSAGE`], because a failure or a lost state can quote an
@@ -256,24 +253,6 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 fn split_name(mut bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let length = u16::from_be_bytes(take(&mut bytes)?);
     bytes.split_at_checked(length.into())
-}
-
-/// Encodes a message, reply or state as CBOR.
-///
-/// # Errors
-/// Returns the error of the value's `Serialize` implementation.
-pub fn to_payload(value: &impl Serialize) -> Result<Vec<u8>, String> {
-    let mut payload = Vec::with_capacity(128);
-    serde_cbor::to_writer(&mut payload, value).map_err(|error| error.to_string())?;
-    Ok(payload)
-}
-
-/// Decodes a payload. Nesting is limited to 128 levels.
-///
-/// # Errors
-/// Returns a description of the mismatch, which is shortened because it can quote the payload.
-pub fn from_payload<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
-    serde_cbor::from_slice(payload).map_err(|error| error.to_string().chars().take(200).collect())
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::claims::LeaseParticipant;
+
 /// The stores that hold a table's leases, as one node knows them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -12,19 +14,6 @@ pub struct LeaseStatus {
     pub moving_to: Option<String>,
     /// The live participants, sorted by id.
     pub participants: Vec<LeaseParticipant>,
-}
-
-/// One participant's lease stores. Both lists are empty if they are unknown, because the participant was given a
-/// backend without a name.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct LeaseParticipant {
-    /// The instance's id.
-    pub id: String,
-    /// The stores in the participant's configuration.
-    pub configured: Vec<String>,
-    /// The stores that the participant depends on now.
-    pub using: Vec<String>,
 }
 
 impl LeaseStatus {

@@ -11,8 +11,8 @@
 //! A node may have two stores. Its *home* is the one in which it last found the table.
 
 mod moving;
-pub(super) mod record;
 mod refusal;
+mod request;
 mod search;
 mod session;
 mod sweep;
@@ -26,17 +26,17 @@ use std::time::Duration;
 
 pub use self::moving::LeaseOrder;
 use self::moving::MoveState;
-use self::record::{Content, LeaseTable, SessionRecord};
-pub use self::record::{Lane, Operation, Record, Request, Response, Side};
 use self::refusal::Refusal;
+pub use self::request::{Operation, Request, Response, Side};
 use self::session::Own;
 use self::sweep::Sweep;
 use self::transaction::Transaction;
 use self::watch::Watch;
 pub(super) use self::witness::Witness;
 use self::witness::{Answers, Joining};
-use super::claim::Session;
 use super::rules::{Rule, Rules};
+use crate::claims::Session;
+use crate::claims::lease_record::{Content, Lane, LeaseTable, Record, SessionRecord};
 
 /// The maximum interval between reads of a watched session or of the table.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);

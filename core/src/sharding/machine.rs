@@ -62,13 +62,14 @@ pub use self::states::State;
 use self::states::States;
 use self::stores::Stores;
 use super::balance::{Fleet, Instance};
-use super::claim::{Claim, Session, View};
 use super::leases::Leases;
 use super::participants::{Agreement, Participants};
-use super::placement::{hash_name, mix};
+use super::placement::hash_name;
 use super::rules::{Rule, Rules};
 use super::status::ShardingCounters;
 use super::table::{Peer, ShardTable};
+use crate::claims::{Claim, Session, View};
+use crate::hash::mix;
 
 /// How long a node waits before starting shards, after publishing its first claim and after a process pause. Nodes that
 /// start at the same time learn of each other during this wait.

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::claim::{Board, Claim, ObsoleteClaim, Session};
 use super::table::Peer;
+use crate::claims::{Board, Claim, ObsoleteClaim, Session};
 
 /// A participant republishes its claim each time it has sent this many ring heartbeats.
 pub(super) const REFRESH_BEATS: u32 = 2;

@@ -6,8 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// The maximum number of shards in a table. At this size, the lease table still fits in one Consul value.
-pub const MAX_SHARDS: u32 = 16_384;
+use crate::hash::mix;
 
 /// The number of fractional bits in a score.
 const FRACTION: u32 = 32;
@@ -17,15 +16,6 @@ const FRACTION: u32 = 32;
 #[must_use]
 pub fn shard_of_key(key: u32, shards: u32) -> u32 {
     (((mix(u64::from(key)) >> 32) * u64::from(shards)) >> 32) as u32
-}
-
-/// One step of SplitMix64.
-#[inline]
-pub(super) const fn mix(value: u64) -> u64 {
-    let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    value ^ (value >> 31)
 }
 
 /// Hashes a name into `seed`.

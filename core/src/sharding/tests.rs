@@ -20,8 +20,8 @@ mod world;
 use std::collections::BTreeMap;
 
 use super::leases::Leases;
-use super::leases::record::{Content, LeaseTable};
-use super::{Lane, Operation, Record, Request, Response, Side};
+use super::{Operation, Request, Response, Side};
+use crate::claims::lease_record::{Content, Lane, LeaseTable, Record};
 
 /// A linearizable store of records and their versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

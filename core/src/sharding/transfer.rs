@@ -13,7 +13,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::frame::{from_payload, to_payload};
+use crate::payload::{from_payload, to_payload};
 
 /// The maximum size of the encoded state that a shard hands over, in bytes.
 pub const MAX_STATE: usize = 256 << 20;

@@ -51,7 +51,7 @@ impl Drop for Current {
 }
 
 /// Asserts a threshold that only the default seeds together must reach. Does nothing in a replay.
-#[cfg(test)]
+#[macro_export]
 macro_rules! assert_total {
     ($($arguments:tt)+) => {
         if $crate::test_support::seeds::replayed().is_none() {
@@ -59,8 +59,7 @@ macro_rules! assert_total {
         }
     };
 }
-#[cfg(test)]
-pub(crate) use assert_total;
+pub use assert_total;
 
 #[cfg(test)]
 mod tests {

@@ -36,7 +36,7 @@ const CONCURRENT_TARGETS: usize = 32;
 
 /// A node's seed names and their last known addresses.
 #[derive(Debug)]
-pub(crate) struct Seeds {
+pub struct Seeds {
     seeds: Vec<Seed>,
     /// The DNS server for SRV lookups, if it is not the system's.
     server: Option<SocketAddr>,
@@ -104,7 +104,8 @@ impl Progress {
 }
 
 impl Seeds {
-    pub(crate) fn new(names: Vec<String>, server: Option<SocketAddr>) -> Self {
+    /// Creates the list. `server` replaces the system's DNS server for SRV records.
+    pub fn new(names: Vec<String>, server: Option<SocketAddr>) -> Self {
         let seed = |name: String| Seed {
             status: SeedName { is_address: literal(&name).is_some(), name, ..SeedName::default() },
             ..Seed::default()
@@ -118,7 +119,7 @@ impl Seeds {
     }
 
     /// Resolves all names.
-    pub(crate) async fn resolve(&mut self) {
+    pub async fn resolve(&mut self) {
         let mut lookups = self.lookups();
         while let Some(progress) = lookups.next().await {
             self.record(progress);
@@ -170,12 +171,12 @@ impl Seeds {
     }
 
     /// Returns the known addresses of all seeds.
-    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
+    pub fn addresses(&self) -> Vec<SocketAddr> {
         sorted(self.seeds.iter().flat_map(|seed| &seed.status.addresses))
     }
 
     /// Returns an error for each name whose last resolution failed.
-    pub(crate) fn errors(&self) -> Vec<String> {
+    pub fn errors(&self) -> Vec<String> {
         let error = |seed: &Seed| Some(format!("{}: {}", seed.status.name, seed.status.problem.as_ref()?));
         self.seeds.iter().filter_map(error).collect()
     }

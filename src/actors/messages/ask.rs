@@ -4,7 +4,8 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use annulus_core::sharding::frame::{MAX_MESSAGE, MAX_NAME, Verb, from_payload};
+use annulus_core::payload::from_payload;
+use annulus_core::sharding::frame::{MAX_MESSAGE, MAX_NAME, Verb};
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};

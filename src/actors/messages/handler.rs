@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Message;
-use annulus_core::sharding::frame::{MAX_MESSAGE, MAX_NAME, Request, RequestId, Verb, from_payload, to_payload};
+use annulus_core::payload::{from_payload, to_payload};
+use annulus_core::sharding::frame::{MAX_MESSAGE, MAX_NAME, Request, RequestId, Verb};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use serde::Serialize;

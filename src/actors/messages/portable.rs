@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use annulus_core::sharding::frame::from_payload;
+use annulus_core::payload::from_payload;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

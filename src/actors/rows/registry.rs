@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use annulus_core::rows::decisions::status::RowsStatus;
 use annulus_core::rows::decisions::survey::Survey;
+use annulus_core::rows_status::RowsStatus;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::timeout;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use annulus_core::ring::health::verdict::{Concern, Health};
 use annulus_core::rows::decisions::report::FaultDetector;
-use annulus_core::rows::decisions::status::{RowsHealth, RowsStatus};
+use annulus_core::rows_status::{RowsHealth, RowsStatus};
 use annulus_core::wording::list;
 
 use crate::actors::diagnostics::problem_code::ProblemCode;

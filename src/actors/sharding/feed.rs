@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use annulus_core::claims::Board;
 use annulus_core::kv::KeyChange;
 use annulus_core::ring::InstanceState;
-use annulus_core::sharding::{Board, Input, Pulse, RingView};
+use annulus_core::sharding::{Input, Pulse, RingView};
 use futures_util::StreamExt as _;
 
 use super::epoch_file;

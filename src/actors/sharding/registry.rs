@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use annulus_core::kv::{Codec, Codecs, RecordCodec, SharedStore, StoreKind, StoreName};
-use annulus_core::sharding::{BOARD_CODEC, Board, Input, ShardTable};
+use annulus_core::claims::board_codec;
+use annulus_core::kv::{Codecs, SharedStore, StoreKind, StoreName};
+use annulus_core::sharding::{Input, ShardTable};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -54,11 +55,6 @@ pub(crate) struct RegistryState {
 pub(crate) enum NotAdded {
     Duplicate,
     Closed,
-}
-
-/// Returns the codec for the nodes' shard claims. Every node relays claims, even if it runs no shard table.
-pub(crate) fn board_codec() -> Arc<dyn Codec> {
-    Arc::new(RecordCodec::<Board>::new(BOARD_CODEC))
 }
 
 impl Registry {

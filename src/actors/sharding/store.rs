@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use annulus_core::claims::lease_record::Record;
+use annulus_core::claims::{Board, Publication};
 use annulus_core::kv::{CasAction, CasOutcome, Value};
-use annulus_core::sharding::{Board, Input, Operation, Publication, Record, Request, Response};
+use annulus_core::sharding::{Input, Operation, Request, Response};
 use annulus_core::wire::NodeName;
 use annulus_core::wire::compact::Outbound;
 

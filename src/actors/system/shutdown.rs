@@ -23,9 +23,11 @@ const LEAVE_GOSSIP_INTERVAL: Duration = Duration::from_millis(25);
 impl System {
     /// Runs all shutdown steps and reports those that did not finish.
     pub(super) async fn leave_gracefully(&self) -> LeaveReport {
+        let mut unfinished = Vec::new();
         // Hand off the shards first. While the instance is still in its rings, peers wait for it to release its
         // shards.
-        let mut unfinished = self.sharding.leave().await;
+        #[cfg(feature = "sharding")]
+        unfinished.extend(self.sharding.leave().await);
         #[cfg(feature = "messages")]
         unfinished.extend(self.leave_rows().await);
         unfinished.extend(self.leave_rings().await);

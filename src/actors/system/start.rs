@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use actix::{Addr, Recipient};
+use annulus_core::claims::board_codec;
 use annulus_core::guide::{Epoch, Stage};
 use annulus_core::kv::beacons::{BEACONS_KEY, BeaconsCodec};
 use annulus_core::kv::{LwwMap, SharedStore};
@@ -42,7 +43,8 @@ use crate::actors::messages::sockets::Sockets;
 use crate::actors::migration::mirror::shared::MirrorLinks;
 use crate::actors::protocol::ReloadConfig;
 use crate::actors::ring::partitions::state_file::PartitionsFile;
-use crate::actors::sharding::registry::{Registry, board_codec};
+#[cfg(feature = "sharding")]
+use crate::actors::sharding::registry::Registry;
 use crate::actors::supervision::supervisor::Tree;
 use crate::actors::system::file_locks::FileLocks;
 use crate::actors::system::held_values::HeldValues;
@@ -283,6 +285,7 @@ impl System {
             let wire = gossip.as_ref().map(|gossip| gossip.transport.wire.clone());
             Sockets::new(config.clone(), &swim, wire, message_tls, Box::new(primary))
         };
+        #[cfg(feature = "sharding")]
         let sharding = Arc::new(Registry {
             env: env.clone(),
             config: config.clone(),
@@ -299,11 +302,13 @@ impl System {
             wake: Arc::default(),
             state: Mutex::default(),
         });
+        #[cfg(feature = "sharding")]
         sharding_setup::start_on_demand(spawner.clone(), sharding.clone());
         Ok(Arc::new(Self {
             codecs,
             events,
             store,
+            #[cfg(feature = "sharding")]
             sharding,
             requests,
             members,

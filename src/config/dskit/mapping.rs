@@ -6,17 +6,18 @@ use self::Mapping::{Instead, Key, Nothing, Part};
 
 /// A dskit setting.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::config) struct DskitSetting {
+pub struct DskitSetting {
     /// YAML key, relative to its block.
-    pub(in crate::config) key: &'static str,
+    pub key: &'static str,
     /// Flag name, without the block's prefix.
-    pub(in crate::config) flag: &'static str,
-    pub(in crate::config) mapping: Mapping,
+    pub flag: &'static str,
+    /// Its equivalent.
+    pub mapping: Mapping,
 }
 
 /// The Annulus equivalent of a dskit setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::config) enum Mapping {
+pub enum Mapping {
     /// The Annulus key that accepts the same values.
     Key(&'static str),
     /// An Annulus key that covers the setting in a different form, and a hint for the user. The converter translates
@@ -28,7 +29,8 @@ pub(in crate::config) enum Mapping {
     Nothing(&'static str),
 }
 
-pub(super) const fn row(key: &'static str, flag: &'static str, mapping: Mapping) -> DskitSetting {
+/// Creates a row of the table.
+pub const fn row(key: &'static str, flag: &'static str, mapping: Mapping) -> DskitSetting {
     DskitSetting { key, flag, mapping }
 }
 
@@ -36,7 +38,7 @@ const COMPRESSION: &str = "write memberlist.compression: none, lzw or snappy";
 const CAS_BACKOFF: &str = "retries after a conflict use a built-in backoff";
 
 /// The `memberlist` block. Its flags start with `-memberlist.`.
-pub(in crate::config) const MEMBERLIST: &[DskitSetting] = &[
+pub const MEMBERLIST: &[DskitSetting] = &[
     row("node_name", "nodename", Key("memberlist.node_name")),
     row(
         "randomize_node_name",
@@ -151,7 +153,7 @@ pub(in crate::config) const MEMBERLIST: &[DskitSetting] = &[
 const RUSTLS: &str = "the client always uses TLS 1.2 or 1.3 with rustls's safe cipher suites";
 
 /// The `kvstore` block. Its flags start with the ring's prefix.
-pub(in crate::config) const STORE: &[DskitSetting] = &[
+pub const STORE: &[DskitSetting] = &[
     row("store", "store", Key("kv.store")),
     row("prefix", "prefix", Key("kv.prefix")),
     row("consul.host", "consul.hostname", Key("kv.consul.host")),
@@ -193,7 +195,7 @@ const LOCAL_READINESS: &str = "readiness checks only this node's instance, never
 const STABLE: &str = "wait for a stable ring in the application, with RingHandle::wait_for_instances or annulus wait";
 
 /// A `ring` or `sharding_ring` block. Each ring has its own flag prefix.
-pub(in crate::config) const RING: &[DskitSetting] = &[
+pub const RING: &[DskitSetting] = &[
     row("heartbeat_period", "heartbeat-period", Key("rings[].heartbeat_period")),
     row("heartbeat_timeout", "heartbeat-timeout", Key("rings[].heartbeat_timeout")),
     row("replication_factor", "replication-factor", Key("rings[].replication_factor")),
@@ -235,7 +237,7 @@ pub(in crate::config) const RING: &[DskitSetting] = &[
 
 /// dskit's `lifecycler` block, used for ingesters by Loki, Tempo and Mimir before 2.0. Its flags start with
 /// `-ingester.` or a custom prefix. The flags of its nested `ring` block use only the custom prefix.
-pub(in crate::config) const LIFECYCLER: &[DskitSetting] = &[
+pub const LIFECYCLER: &[DskitSetting] = &[
     row("num_tokens", "ingester.num-tokens", Key("rings[].num_tokens")),
     row("heartbeat_period", "ingester.heartbeat-period", Key("rings[].heartbeat_period")),
     row(
@@ -269,7 +271,7 @@ const DERIVED: &str =
     "Annulus derives these tokens without a setting, and stores those of the partitions that it creates";
 
 /// A `partition_ring` block. Each ring has its own flag prefix.
-pub(in crate::config) const PARTITION_RING: &[DskitSetting] = &[
+pub const PARTITION_RING: &[DskitSetting] = &[
     row(
         "min_partition_owners_count",
         "min-partition-owners-count",
@@ -298,7 +300,7 @@ pub(in crate::config) const PARTITION_RING: &[DskitSetting] = &[
 const FILES_ONLY: &str = "the runtime configuration is read from files, not over HTTP";
 
 /// The `runtime_config` block. Its flags start with `-runtime-config.`.
-pub(in crate::config) const RUNTIME_CONFIG: &[DskitSetting] = &[
+pub const RUNTIME_CONFIG: &[DskitSetting] = &[
     row("file", "file", Key("runtime_config.file")),
     row("period", "reload-period", Key("runtime_config.period")),
     row("http_client_timeout", "http-client-timeout", Nothing(FILES_ONLY)),
@@ -308,24 +310,25 @@ pub(in crate::config) const RUNTIME_CONFIG: &[DskitSetting] = &[
 
 /// The older names of the runtime file and its period, in a program's section of limits. Their flags start with
 /// `-limits.`.
-pub(in crate::config) const OLD_RUNTIME_CONFIG: &[DskitSetting] = &[
+pub const OLD_RUNTIME_CONFIG: &[DskitSetting] = &[
     row(OLD_RUNTIME_FILE, "per-user-override-config", Key("runtime_config.file")),
     row("per_tenant_override_period", "per-user-override-period", Key("runtime_config.period")),
 ];
 
-pub(in crate::config) const OLD_RUNTIME_FILE: &str = "per_tenant_override_config";
+/// The setting of that block that names the runtime file.
+pub const OLD_RUNTIME_FILE: &str = "per_tenant_override_config";
 
 /// The keys of the runtime file's `multi_kv_config` block, which needs no conversion.
-pub(in crate::config) const MULTI_KV_CONFIG: [&str; 2] = ["primary", "mirror_enabled"];
+pub const MULTI_KV_CONFIG: [&str; 2] = ["primary", "mirror_enabled"];
 
 /// A block of dskit's configuration.
-pub(in crate::config) struct Block {
+pub(super) struct Block {
     pub(super) name: &'static str,
     pub(super) flag_prefix: &'static str,
     pub(super) settings: &'static [DskitSetting],
 }
 
-pub(in crate::config) const BLOCKS: [Block; 6] = [
+pub(super) const BLOCKS: [Block; 6] = [
     Block { name: "memberlist", flag_prefix: "memberlist.", settings: MEMBERLIST },
     Block { name: "kvstore", flag_prefix: "<ring>.", settings: STORE },
     Block { name: "ring", flag_prefix: "<ring>.", settings: RING },

@@ -17,7 +17,7 @@ const MAX_VARIABLES_TRIED: usize = 100;
 
 /// The variables used to expand a file.
 #[derive(Clone, Default)]
-pub(crate) struct Variables(BTreeMap<String, String>);
+pub struct Variables(BTreeMap<String, String>);
 
 /// Omits the values, which may be secrets.
 impl fmt::Debug for Variables {
@@ -28,7 +28,7 @@ impl fmt::Debug for Variables {
 
 impl Variables {
     /// Returns this process's environment. Includes `HOSTNAME` even if the shell did not export it.
-    pub(crate) fn from_process() -> Self {
+    pub fn from_process() -> Self {
         let mut variables = Self::default();
         if let Some(name) = fs::read_to_string("/proc/sys/kernel/hostname").ok().filter(|name| !name.trim().is_empty())
         {
@@ -40,11 +40,13 @@ impl Variables {
         variables
     }
 
-    pub(crate) fn extend_from(&mut self, more: Self) {
+    /// Adds the variables of `more`.
+    pub fn extend_from(&mut self, more: Self) {
         self.0.extend(more.0);
     }
 
-    pub(crate) fn extend(&mut self, more: impl IntoIterator<Item = (String, String)>) {
+    /// Adds variables, which replace those of the same names.
+    pub fn extend(&mut self, more: impl IntoIterator<Item = (String, String)>) {
         self.0.extend(more);
     }
 
@@ -52,7 +54,7 @@ impl Variables {
     ///
     /// # Errors
     /// Returns a message with the line number.
-    pub(crate) fn expand(&self, text: &str) -> Result<String, String> {
+    pub fn expand(&self, text: &str) -> Result<String, String> {
         let mut out = String::with_capacity(text.len());
         for (number, line) in text.split_inclusive('\n').enumerate() {
             let (code, comment) = line.split_at(comment_offset(line));
@@ -74,7 +76,7 @@ impl Variables {
 
     /// Finds the variable whose value makes the text unparsable, and returns a message with its name and line but not
     /// its value. Returns `None` if the cause is the text itself or a combination of values.
-    pub(crate) fn find_breaking_variable(&self, text: &str, parses: impl Fn(&str) -> bool) -> Option<String> {
+    pub fn find_breaking_variable(&self, text: &str, parses: impl Fn(&str) -> bool) -> Option<String> {
         let harmless = Self(self.0.keys().map(|name| (name.clone(), "x".to_owned())).collect_map());
         let can_be_parsed = |variables: &Self| variables.expand(text).is_ok_and(|text| parses(&text));
         if !can_be_parsed(&harmless) {

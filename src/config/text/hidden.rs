@@ -13,7 +13,7 @@ pub(in crate::config) fn describe_first(text: &str) -> Option<String> {
 }
 
 /// Names the first line with an invisible character outside a comment.
-pub(in crate::config) fn locate(file: &str) -> Option<String> {
+pub fn locate(file: &str) -> Option<String> {
     file.lines().enumerate().find_map(|(index, line)| {
         let character = describe_first(line.split('#').next()?)?;
         Some(format!("line {} contains {character}", index + 1))

@@ -48,7 +48,7 @@ pub(in crate::config) fn read(text: &str, mut visit: impl FnMut(Event) -> Result
 
 /// Parses YAML 1.1's additional boolean words, such as `yes` and `no`. As in Go, these words are booleans only where a
 /// boolean is expected, so a zone can be named `no`.
-pub(in crate::config) fn boolean_word(text: &str) -> Option<bool> {
+pub fn boolean_word(text: &str) -> Option<bool> {
     match text {
         "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some(true),
         "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Some(false),

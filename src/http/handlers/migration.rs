@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use ::http::StatusCode;
+use annulus_core::claims::BOARD_CODEC;
 use annulus_core::migration::gate_table::check_override;
 use annulus_core::ring::codec::RING_CODEC_ID;
 use annulus_core::ring::partition::PARTITION_RING_CODEC_ID;
-use annulus_core::sharding::BOARD_CODEC;
 
 use crate::config::StoreName;
 use crate::http::call::Call;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::rows::model::error::{RowsError, RowsErrorKind};
-use annulus_core::rows::model::layout::ShardSizes;
 use annulus_core::rows::procedures::Rows;
+use annulus_core::rows_status::ShardSizes;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
@@ -60,14 +60,14 @@ async fn step(rows: &Rows, work: impl Future<Output = Result<(), RowsError>>) ->
 
 /// Brings the status of all sets up to date.
 pub(in crate::http) async fn survey(node: &Node) {
-    let sets = sets(node);
+    let sets = node.rows();
     // The status reports by itself that surveys have stopped.
     let _ = timeout(SURVEY_WAIT, join_all(sets.iter().map(|rows| rows.fresh_status()))).await;
 }
 
 /// Returns the status of all sets as of their last survey.
 pub(in crate::http) fn statuses(node: &Node, disclosure: Disclosure) -> Vec<RowsStatus> {
-    sets(node).iter().map(|rows| disclosed(rows.status(), disclosure)).collect()
+    node.rows().iter().map(|rows| disclosed(rows.status(), disclosure)).collect()
 }
 
 /// Hides the tenants' names, and the texts that can quote a row's key or an error of the application's store.
@@ -85,16 +85,6 @@ fn disclosed(mut status: RowsStatus, disclosure: Disclosure) -> RowsStatus {
     status
 }
 
-#[cfg(feature = "messages")]
-fn sets(node: &Node) -> Vec<Arc<Rows>> {
-    node.rows()
-}
-
-#[cfg(not(feature = "messages"))]
-const fn sets(_: &Node) -> Vec<Arc<Rows>> {
-    Vec::new()
-}
-
 fn writable(call: &Call) -> Result<Arc<Rows>, ApiError> {
     if call.node().is_observer() {
         return Err(ApiError::forbidden("this node is an observer (node.observer); use another node"));
@@ -107,7 +97,7 @@ fn named(call: &Call) -> Result<Arc<Rows>, ApiError> {
     let ring = call.name("name");
     let name = call.name("rows");
     let mut others = Vec::new();
-    for rows in sets(call.node()) {
+    for rows in call.node().rows() {
         let status = rows.status();
         if status.ring == ring && status.name == name {
             return Ok(rows);

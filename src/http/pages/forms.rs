@@ -9,11 +9,10 @@
 
 use maud::{Markup, html};
 
-use super::layout::see_other;
 use super::parts::message;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
-use crate::http::response::Response;
+use crate::http::response::{Response, see_other};
 
 /// Redirects to the page with the result of a form, or else calls [`refuse`].
 pub(super) async fn respond<F>(

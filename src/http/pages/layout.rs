@@ -1,6 +1,6 @@
 //! The frame of all pages: navigation, health, the banners for stale pages, login status and security headers.
 
-use ::http::header::{CONTENT_SECURITY_POLICY, HeaderValue, LOCATION, REFERRER_POLICY, VARY};
+use ::http::header::{CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY, VARY};
 use ::http::{StatusCode, request::Parts};
 use maud::{DOCTYPE, Markup, html};
 
@@ -11,7 +11,7 @@ use crate::http::call::{Call, relative_root, relative_target, wants_page};
 use crate::http::error::ApiError;
 use crate::http::handlers::health::state;
 use crate::http::handlers::members::membership;
-use crate::http::response::{Response, buffered, text};
+use crate::http::response::{Response, buffered};
 use crate::http::types::MemberState;
 use crate::node::Node;
 
@@ -55,7 +55,10 @@ pub(super) fn page_with_verdict(
     let has_ended = matches!(state, "stopped" | "failed");
     let (tone, health) =
         if has_ended { (Tone::Neutral, "Unknown") } else { Tone::of_verdict(verdict.health, verdict.starting) };
-    let has_shards = !node.shard_tables().is_empty();
+    let has_shards = cfg_select! {
+        feature = "sharding" => !node.shard_tables().is_empty(),
+        _ => false,
+    };
     let menu = MENU.into_iter().filter(|(path, _)| *path != "shards" || has_shards);
     document(
         root,
@@ -218,21 +221,4 @@ pub(in crate::http) fn failure(head: &Parts, path: &str, error: &ApiError) -> Op
     *response.status_mut() = error.status;
     response.headers_mut().extend(error.header.clone());
     Some(response)
-}
-
-/// Redirects after a form submission, so that "back" and "reload" do not repeat it.
-pub(super) fn see_other(location: &str) -> Result<Response, ApiError> {
-    let location = HeaderValue::try_from(location).map_err(|error| ApiError::internal(error.to_string()))?;
-    let mut response = text("");
-    *response.status_mut() = StatusCode::SEE_OTHER;
-    response.headers_mut().insert(LOCATION, location);
-    Ok(response)
-}
-
-/// Redirects to the mount point with a trailing slash, which the overview page's relative links need.
-pub(in crate::http) fn redirect_to_directory(path: &str) -> Response {
-    let name = path.rsplit('/').next().unwrap_or_default();
-    let mut response = see_other(&format!("./{name}/")).unwrap_or_else(Response::from);
-    *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
-    response
 }

@@ -3,12 +3,12 @@
 use ::http::header::{HeaderValue, SET_COOKIE};
 use maud::html;
 
-use super::layout::{is_admin, page, see_other};
+use super::layout::{is_admin, page};
 use super::parts::message;
 use crate::http::auth::session;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
-use crate::http::response::Response;
+use crate::http::response::{Response, see_other};
 use crate::http::route::RouteMatch;
 
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {

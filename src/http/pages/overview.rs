@@ -9,7 +9,9 @@ use maud::{Markup, html};
 use super::display::{count, name, rounded_duration, rounded_millis, visible};
 use super::layout::page_with_verdict;
 use super::parts::{self, Tone, badge, card, message, names, node_link, snippet, table};
-use super::{migration, partitions, rings, shards};
+#[cfg(feature = "sharding")]
+use super::shards::summary as shard_tables;
+use super::{migration, partitions, rings};
 use crate::actors::diagnostics::disclosure::Disclosure;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
@@ -48,7 +50,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         }
         @if !node.rings().is_empty() { (card("rings", "Rings", &rings::table(&node.rings(), root))) }
         @if !partitioned.is_empty() { (partitions::rings(&partitioned, root)) }
-        (shards::summary(node, root))
+        (shard_tables(node, root))
         div.split {
             (card("nodes", "Nodes", &nodes(node, &fleet)))
             (card("this-node", "This node", &facts(node, root)))
@@ -193,4 +195,9 @@ fn facts(node: &Node, root: &str) -> Markup {
             }
         }
     }
+}
+
+#[cfg(not(feature = "sharding"))]
+fn shard_tables(_: &crate::Node, _: &str) -> Markup {
+    Markup::default()
 }

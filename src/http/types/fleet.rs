@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_core::kv::StoreName;
 use annulus_core::ring::fleet::ListedNode;
-use annulus_core::rows::decisions::status::RowsStatus;
+use annulus_core::rows_status::RowsStatus;
 use annulus_core::wording;
 use serde::{Deserialize, Serialize};
 

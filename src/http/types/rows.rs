@@ -1,6 +1,6 @@
 //! The request and response bodies for replicated rows.
 
-use annulus_core::rows::decisions::status::RowsStatus;
+use annulus_core::rows_status::RowsStatus;
 use serde::{Deserialize, Serialize};
 
 /// The response to `GET /api/v1/rows`.

@@ -11,6 +11,7 @@ mod node;
 mod rings;
 #[cfg(feature = "messages")]
 mod rows;
+#[cfg(feature = "sharding")]
 mod shards;
 mod store;
 mod transport;
@@ -47,6 +48,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Metric> {
         store::METRICS,
         transport::METRICS,
         rings::METRICS,
+        #[cfg(feature = "sharding")]
         shards::METRICS,
         #[cfg(feature = "messages")]
         messages::METRICS,

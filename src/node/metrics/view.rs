@@ -12,7 +12,8 @@ use annulus_core::migration::{MigrationStatus, ParitySummary, Phase};
 use annulus_core::ring::partition::PartitionState;
 use annulus_core::ring::{Heartbeat, InstanceState, RingInstance, Snapshot};
 #[cfg(feature = "messages")]
-use annulus_core::rows::decisions::status::RowsStatus;
+use annulus_core::rows_status::RowsStatus;
+#[cfg(feature = "sharding")]
 use annulus_core::sharding::ShardingStatus;
 
 use super::{Sample, Value};
@@ -50,6 +51,7 @@ pub(super) struct NodeView<'a> {
     migration: Option<Arc<MigrationStatus>>,
     rings: Vec<(&'a str, Arc<Snapshot>)>,
     pub(super) verdict: Verdict,
+    #[cfg(feature = "sharding")]
     pub(super) shard_tables: Vec<ShardingStatus>,
     #[cfg(feature = "messages")]
     pub(super) rows: Vec<RowsStatus>,
@@ -77,6 +79,7 @@ impl<'a> NodeView<'a> {
             migration: system.mirror.as_ref().map(|mirror| mirror.status.load_full()),
             rings: rings.collect(),
             verdict: verdict::of(system, Disclosure::Everything),
+            #[cfg(feature = "sharding")]
             shard_tables: system.sharding.tables().iter().map(|table| table.status()).collect(),
             #[cfg(feature = "messages")]
             rows: system.rings.iter().flat_map(|ring| ring.rows.sets()).map(|set| set.rows.status()).collect(),

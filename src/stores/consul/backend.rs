@@ -65,7 +65,8 @@ impl ConsulBackend {
     }
 
     /// Creates a backend that connects to `socket`, if one is given, instead of the address in the options.
-    pub(crate) fn through(options: ConsulOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
+    #[doc(hidden)]
+    pub fn through(options: ConsulOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
         Ok(Self { transactions: true, ..Self::for_store(Env::default(), options, socket, Arc::default())? })
     }
 

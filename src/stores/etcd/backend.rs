@@ -45,7 +45,8 @@ impl EtcdBackend {
     }
 
     /// Creates a backend that connects to `socket`, if one is given, instead of the address in the options.
-    pub(crate) fn through(mut options: EtcdOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
+    #[doc(hidden)]
+    pub fn through(mut options: EtcdOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
         if options.endpoints.iter().any(|endpoint| is_https(endpoint)) {
             options.tls.get_or_insert_default();
         }

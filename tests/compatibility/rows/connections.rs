@@ -6,8 +6,9 @@
 use std::fs;
 use std::path::Path;
 
+use annulus_core::payload::from_payload;
 use annulus_core::rows::model::message::Response;
-use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, Verb, from_payload};
+use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, Verb};
 use annulus_core::wire::Key;
 use annulus_testkit::checks::releases::released;
 use serde::{Deserialize, Serialize};

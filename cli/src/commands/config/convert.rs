@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use annulus::internal::dskit::{Converter, Program};
 use annulus_core::escape::hide_password;
+use annulus_dskit::convert::{Converter, Program};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use reqwest::Method;

@@ -8,10 +8,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use annulus::config::{Secret, StoreKind, TransportKind};
-use annulus::internal::readers::{GossipReader, GossipTls, StoreOptions};
 use annulus::stores::consul::{ConsulOptions, ConsulTls};
 use annulus::stores::etcd::{EtcdOptions, EtcdTls};
 use annulus_core::wire::{Key, Keyring, Label};
+use annulus_dskit::readers::{GossipReader, GossipTls, StoreOptions};
 use anyhow::{Context as _, anyhow, ensure};
 
 use super::kubernetes::Cluster;

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::path::Path;
 
-use annulus_core::inspect::Ownership;
+use annulus_dskit::inspect::Ownership;
 use anyhow::{Context as _, ensure};
 use tempfile::NamedTempFile;
 

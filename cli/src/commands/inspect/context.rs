@@ -1,6 +1,6 @@
 //! The state that all stages of a run share.
 
-use annulus_core::inspect::RuntimeFile;
+use annulus_dskit::inspect::RuntimeFile;
 
 use super::access::Access;
 use super::contacts::Contacts;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use annulus_core::clock::Now;
 use annulus_core::cold::CollectMap as _;
-use annulus_core::inspect::{Inspection, RingSpec, RingValue};
 use annulus_core::ring::codec::RING_CODEC_ID;
 use annulus_core::ring::partition::PARTITION_RING_CODEC_ID;
 use annulus_core::wording::list;
+use annulus_dskit::inspect::{Inspection, RingSpec, RingValue};
 use futures_util::future::join_all;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep};

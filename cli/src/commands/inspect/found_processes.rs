@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use annulus_core::inspect::LeadSource;
+use annulus_dskit::inspect::LeadSource;
 
 use super::contacts::Contacts;
 use super::context::Context;

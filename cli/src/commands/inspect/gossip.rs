@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 
 use annulus::config::TransportKind;
 use annulus::internal::format_duration;
-use annulus::internal::readers::{GossipError, GossipReader, GossipState, resolve_seed};
 use annulus_core::cold::ColdSort as _;
 use annulus_core::ring::fleet::without_random_suffix;
 use annulus_core::wire::Label;
+use annulus_dskit::readers::{GossipError, GossipReader, GossipState, resolve_seed};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_core::inspect::{Lead, LeadSource};
+use annulus_dskit::inspect::{Lead, LeadSource};
 
 use super::contacts::{self, host_of, host_port};
 use super::context::Context;

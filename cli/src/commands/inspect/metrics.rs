@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus::config::StoreKind;
-use annulus_core::inspect::{Metrics, MultiClient, StoreClient};
+use annulus_dskit::inspect::{Metrics, MultiClient, StoreClient};
 use memchr::memmem;
 
 /// Maximum number of clients, and of runtime file hashes, of one process.

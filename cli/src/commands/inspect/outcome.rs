@@ -1,6 +1,6 @@
 //! The result of a run, and its exit codes.
 
-use annulus_core::inspect::Ownership;
+use annulus_dskit::inspect::Ownership;
 use serde_json::Value;
 
 pub(super) const EXIT_UNSAFE: u8 = 1;

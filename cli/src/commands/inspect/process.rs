@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
 
-use annulus::internal::dskit::running::{RunningConfig, merge_runtime_files, runtime_file};
 use annulus::internal::runtime::MAX_RUNTIME_FILE_BYTES;
-use annulus_core::inspect::{Metrics, RuntimeFile};
+use annulus_dskit::convert::running::{RunningConfig, merge_runtime_files, runtime_file};
+use annulus_dskit::inspect::{Metrics, RuntimeFile};
 use reqwest::StatusCode;
 
 use super::annulus_node::NodeConfig;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use annulus::config::TransportKind;
-use annulus::internal::readers::{GossipError, resolve_seed};
-use annulus_core::inspect::{Seed, SeedResponse};
 use annulus_core::wire::Label;
+use annulus_dskit::inspect::{Seed, SeedResponse};
+use annulus_dskit::readers::{GossipError, resolve_seed};
 use tokio::time::timeout;
 
 use super::contacts::may_follow;

@@ -2,7 +2,7 @@
 
 use annulus::config::{Secret, StoreKind};
 use annulus::internal::SECRET_MASK;
-use annulus::internal::readers::{StoreOptions, StoreReader};
+use annulus_dskit::readers::{StoreOptions, StoreReader};
 
 use super::contacts::Contacts;
 use super::kubernetes::{Cluster, ClusterStore};

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use annulus::config::StoreKind;
-use annulus::internal::dskit::running::StoreServer;
-use annulus::internal::readers::StoreOptions;
 use annulus::kv::Codec as _;
 use annulus::ring::Desc;
 use annulus::stores::consul::{ConsulOptions, ConsulTls};
 use annulus::stores::etcd::{EtcdOptions, EtcdTls};
-use annulus_core::inspect::RingValue;
 use annulus_core::ring::RingCodec;
 use annulus_core::ring::partition::{PartitionRingCodec, PartitionRingDesc};
+use annulus_dskit::convert::running::StoreServer;
+use annulus_dskit::inspect::RingValue;
+use annulus_dskit::readers::StoreOptions;
 
 use super::contacts;
 use super::context::Context;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
 
 use annulus::migration::GateState;
-use annulus_core::inspect::{Change, ConfigFile, GateReport, Movement, Report, Safety};
 use annulus_core::wording::{list, percent};
+use annulus_dskit::inspect::{Change, ConfigFile, GateReport, Movement, Report, Safety};
 
 use crate::output::table::{Highlight, Table, paint};
 use crate::output::{cell, date, escape, optional};

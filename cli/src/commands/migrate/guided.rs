@@ -15,7 +15,6 @@ use annulus_core::wording::list_with;
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressStyle};
 use reqwest::Method;
-use serde::Serialize;
 
 use super::canary::{CanarySelector, select};
 use super::confirm::{confirm, is_interactive};

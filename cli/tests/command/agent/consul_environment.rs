@@ -3,7 +3,7 @@
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use annulus::internal::dskit::{Converter, Program};
+use annulus_dskit::convert::{Converter, Program};
 use annulus_testkit::child_process::ChildGuard;
 use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::faults::proxy::FaultProxy;

@@ -14,16 +14,22 @@ use crate::migration::model::status::Gate;
 /// A step that gates can block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "snake_case")]
-pub(crate) enum Transition {
+pub enum Transition {
+    /// Turning the mirror on.
     Mirror,
+    /// Copying the existing keys.
     Backfill,
+    /// Switching reads to the new store.
     Flip,
     /// A flip by the runtime file with `migration.require_parity`.
     RequireParity,
     /// The observation period after the canaries flip. A gate that stays closed here rolls the flip back.
     Soak,
+    /// Turning the mirror off after the flip.
     Seal,
+    /// Releasing the old store.
     Finish,
+    /// Switching reads back to the old store.
     Rollback,
     /// The last step of an abort, which turns mirroring off.
     Abort,
@@ -62,7 +68,8 @@ pub struct Rule {
     /// The gate's name. A gate of `annulus inspect` may share it with a gate of the nodes.
     pub name: &'static str,
     pub(crate) source: Source,
-    pub(crate) blocks: &'static [Transition],
+    /// The steps that wait for the gate.
+    pub blocks: &'static [Transition],
     pub(crate) condition: &'static str,
     /// The action that opens the gate, in Markdown with links relative to `docs/`.
     pub remedy: &'static str,
@@ -233,7 +240,7 @@ pub(super) const fn require_parity_waits(objection: &Objection) -> bool {
 impl Transition {
     /// Returns whether this step waits for a node's gate. An unknown gate, which a newer version may report, blocks
     /// every step.
-    pub(crate) fn waits_for(self, gate: &str) -> bool {
+    pub fn waits_for(self, gate: &str) -> bool {
         let rule = GATES.iter().find(|rule| rule.name == gate && !rule.is_of_inspect());
         rule.is_none_or(|rule| rule.blocks.contains(&self))
     }
@@ -269,7 +276,9 @@ pub fn check_override(gate: &str) -> Result<(), String> {
 }
 
 impl Rule {
-    pub(crate) const fn is_of_inspect(&self) -> bool {
+    /// Returns `true` for a gate of `annulus inspect`.
+    #[must_use]
+    pub const fn is_of_inspect(&self) -> bool {
         matches!(self.source, Inspect)
     }
 

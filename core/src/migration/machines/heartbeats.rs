@@ -58,7 +58,7 @@ struct Ring {
 
 /// One instance's heartbeats in the secondary. Timestamps are Unix seconds.
 #[derive(Debug, Default)]
-pub(crate) struct Track {
+pub struct Track {
     /// The newest heartbeat that this node has sampled or may itself have copied. Only newer ones prove that the
     /// instance writes to the secondary.
     baseline: Option<i64>,
@@ -73,7 +73,7 @@ pub(crate) struct Track {
 
 /// The activity of an entry that only the secondary has.
 #[derive(Debug)]
-pub(crate) struct Extra {
+pub struct Extra {
     timestamp: i64,
     left: bool,
     first_seen: Instant,
@@ -83,7 +83,7 @@ pub(crate) struct Extra {
 
 /// The evidence that an instance writes to the secondary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Evidence {
+pub enum Evidence {
     /// The number of the instance's heartbeats that reached the secondary without being copied by this node.
     Advances(u32),
     /// The instance's heartbeats reach the primary but not the secondary.
@@ -233,13 +233,13 @@ impl Heartbeats {
 
 impl Track {
     /// Returns the evidence from the samples so far.
-    pub(crate) const fn evidence(&self) -> Evidence {
+    pub const fn evidence(&self) -> Evidence {
         if self.stalled { Evidence::Stalled } else { Evidence::Advances(self.advances) }
     }
 
     /// Records the instance's latest heartbeat in each store. The instance counts as stalled once the secondary has
     /// lacked one of the primary's heartbeats for `limit`.
-    pub(crate) fn sample(&mut self, primary: i64, secondary: Option<i64>, limit: Duration, now: Instant) {
+    pub fn sample(&mut self, primary: i64, secondary: Option<i64>, limit: Duration, now: Instant) {
         if self.baseline.is_some() && secondary > self.baseline {
             self.confirmed = secondary;
             self.advances = self.advances.saturating_add(1);
@@ -257,20 +257,19 @@ impl Track {
 }
 
 impl Extra {
-    #[cfg(any(test, feature = "inspect"))]
-    pub(crate) const fn first_seen(&self) -> Instant {
+    /// Returns when the entry was first seen.
+    pub const fn first_seen(&self) -> Instant {
         self.first_seen
     }
 
     /// Returns the time from the first sighting to the latest write, or `None` if the entry has shown no activity.
-    #[cfg(any(test, feature = "inspect"))]
-    pub(crate) fn active_for(&self) -> Option<Duration> {
+    pub fn active_for(&self) -> Option<Duration> {
         self.active.map(|at| at.saturating_duration_since(self.first_seen))
     }
 
     /// Returns the updated record of an entry that only the secondary has. If there is no earlier record, `is_new`
     /// determines whether the entry counts as active.
-    pub(crate) fn after(before: Option<Self>, entry: &Instance, is_new: bool, now: Instant) -> Self {
+    pub fn after(before: Option<Self>, entry: &Instance, is_new: bool, now: Instant) -> Self {
         let timestamp = entry.timestamp;
         let left = entry.state.is_left();
         let Some(before) = before else {
@@ -284,7 +283,7 @@ impl Extra {
 }
 
 /// Returns an instance's entry, unless it is absent or a tombstone.
-pub(crate) fn live_entry<'a>(desc: &'a Desc, id: &str) -> Option<&'a Instance> {
+pub fn live_entry<'a>(desc: &'a Desc, id: &str) -> Option<&'a Instance> {
     desc.instances.get(id).filter(|instance| !instance.state.is_left())
 }
 

@@ -342,11 +342,12 @@ impl Objection {
 }
 
 /// Converts a fraction from 0 to 1 to parts per million.
-pub(crate) fn ppm(share: f64) -> u32 {
+pub fn ppm(share: f64) -> u32 {
     (share * 1e6).round() as u32
 }
 
-pub(crate) fn would_move(ppm: u32) -> String {
+/// Describes a share of the ring, in parts per million, that would change its owner.
+pub fn would_move(ppm: u32) -> String {
     format!("{} of the ring would move", percent(f64::from(ppm) / 1e6))
 }
 

@@ -44,10 +44,12 @@ impl Peer {
 
 /// The result of matching a ring instance to the gossip member that runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Match<'a> {
+pub enum Match<'a> {
+    /// This member runs the instance.
     Member(&'a Peer),
     /// An unmatched member may run the instance, but neither its name nor its address proves that.
     Ambiguous,
+    /// No member runs the instance.
     Missing,
 }
 
@@ -55,7 +57,7 @@ pub(crate) enum Match<'a> {
 ///
 /// A member matches an instance if its name is the instance's ID, with or without dskit's random suffix. Failing that,
 /// they match if they have the same IP address and no other member or instance has it.
-pub(crate) fn match_instances<'a>(instances: &[(&str, &str)], peers: &'a [Peer]) -> Vec<Match<'a>> {
+pub fn match_instances<'a>(instances: &[(&str, &str)], peers: &'a [Peer]) -> Vec<Match<'a>> {
     let mut unmatched: BTreeMap<&str, &Peer> = peers.iter().map(|peer| (&*peer.name, peer)).collect_map();
     let mut found: Vec<_> = instances.iter().map(|(id, _)| unmatched.remove(id)).collect();
     let mut by_stem: BTreeMap<_, _> =

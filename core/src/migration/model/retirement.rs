@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::data_loss::{self, DataLoss};
 use super::peers::{Peer, PeerKind};
+use crate::claims::LeaseParticipant;
 use crate::kv::{StoreKind, StoreName};
-use crate::sharding::LeaseParticipant;
 use crate::swim::Mirroring;
 use crate::wording::list;
 

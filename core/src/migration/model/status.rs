@@ -118,7 +118,7 @@ pub struct PendingFlip {
 }
 
 /// Converts a duration to whole milliseconds, saturating.
-pub(crate) fn millis(duration: Duration) -> u64 {
+pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -277,7 +277,7 @@ pub(crate) fn format_large_values(values: &[LargeValue]) -> String {
 const MAX_LISTED_NAMES: usize = 10;
 
 /// Returns the number of distinct names and a list of the first few, or `None` if there are none.
-pub(crate) fn summarize_names<'a>(names: impl Iterator<Item = &'a str>) -> Option<(usize, String)> {
+pub fn summarize_names<'a>(names: impl Iterator<Item = &'a str>) -> Option<(usize, String)> {
     let names: BTreeSet<_> = names.collect();
     let shortened = names.iter().map(|name| format!("{name:.200}"));
     (!names.is_empty()).then(|| (names.len(), list(shortened, MAX_LISTED_NAMES)))

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::merge::{merged, without_expired_tombstones};
+use crate::claims::Board;
 use crate::clock::Now;
 use crate::kv::Value;
 use crate::kv::cbor::ignoring_added_defaults;
 use crate::kv::types::lww_map::micros;
 use crate::ring::Desc;
 use crate::ring::partition::PartitionRingDesc;
-use crate::sharding::Board;
 
 /// The time in which a mirrored write normally reaches the readers of the other store.
 const MIRROR_DELAY: Duration = Duration::from_secs(1);

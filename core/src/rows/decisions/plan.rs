@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::saved::Saved;
 use super::survey::Survey;
-use crate::rows::model::layout::{DiskId, Layout, Member, Replication, ShardSizes};
+use crate::rows::model::layout::{DiskId, Layout, Member, Replication};
 use crate::rows::model::message::{Report, Wish};
 use crate::rows::model::record::Record;
+use crate::rows_status::ShardSizes;
 use crate::wording::list;
 
 /// A step that needs no operator.

@@ -1,75 +1,9 @@
-//! The faults that follow from a status, and the wording that the ring's page and the command share.
+//! The faults that follow from a status.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::status::{RowsHealth, RowsMember, RowsStatus};
-use crate::plural::count;
-use crate::wording::list;
-
-/// The number of instances that a sentence names.
-const MAX_NAMED: usize = 5;
-
-#[doc(hidden)]
-impl RowsStatus {
-    /// Returns whether every row has all its copies, and no change is blocked.
-    #[must_use]
-    pub fn is_fine(&self) -> bool {
-        self.health == RowsHealth::Healthy && self.obstacle().is_none()
-    }
-
-    /// Describes the running change, its progress, and the instances that it waits for.
-    #[must_use]
-    pub fn describe_change(&self) -> String {
-        let Some(change) = &self.change else { return "none".to_owned() };
-        let copied = count(change.rows_copied, "row");
-        let left =
-            change.rows_left.map_or_else(|| "the rest not counted yet".to_owned(), |n| format!("at most {n} left"));
-        let mut parts = vec![change.description.clone(), format!("{copied} copied, {left}")];
-        if !change.waits_for.is_empty() {
-            parts.push(format!("waits for {}", list(&change.waits_for, MAX_NAMED)));
-        }
-        parts.extend(self.obstacle().map(|obstacle| format!("blocked by {obstacle}")));
-        parts.join("; ")
-    }
-
-    /// States whether this node may stop, whether its disk is needed, and why it is not ready.
-    #[must_use]
-    pub fn describe_node(&self) -> String {
-        let stop = if self.may_stop { "may stop" } else { "must not stop now" };
-        let disk = if self.is_disk_needed { "its disk is needed" } else { "it has no disk that is needed" };
-        let not_ready = self.not_ready.as_ref().map(|reason| format!("; not ready: {reason}"));
-        format!("{stop}; {disk}{}", not_ready.unwrap_or_default())
-    }
-
-    /// Returns why the running change cannot finish.
-    #[must_use]
-    pub fn obstacle(&self) -> Option<&str> {
-        self.change.as_ref()?.obstacle.as_deref()
-    }
-
-    /// Returns the members of the installed layout that lack rows or cannot serve them.
-    pub fn lacking(&self) -> impl Iterator<Item = &RowsMember> {
-        self.members.iter().filter(|member| !member.is_joining && member.problem.is_some())
-    }
-
-    const fn serves(&self) -> bool {
-        matches!(self.health, RowsHealth::Healthy | RowsHealth::Degraded)
-    }
-}
-
-#[doc(hidden)]
-impl RowsMember {
-    /// Returns the member's part in the running change.
-    #[must_use]
-    pub const fn role(&self) -> &'static str {
-        match (self.is_joining, self.is_leaving) {
-            (true, _) => "joining",
-            (false, true) => "leaving",
-            (false, false) => "member",
-        }
-    }
-}
+use crate::rows_status::{RowsHealth, RowsStatus};
 
 /// A fault that a node reports as a problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,8 +67,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::rows::decisions::status::RowsChange;
     use crate::rows::decisions::survey::Survey;
+    use crate::rows_status::{RowsChange, RowsMember};
 
     const GRACE: Duration = Duration::from_secs(60);
 

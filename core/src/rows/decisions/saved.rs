@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::payload::{from_payload, to_payload};
 use crate::rows::model::layout::DiskId;
 use crate::rows::model::message::{Ballot, Proposal};
 use crate::rows::model::record::{Record, Stamp};
-use crate::sharding::frame::{from_payload, to_payload};
 
 /// The first byte of the encoding. CBOR follows it, and then a CRC-32 of both.
 const FORMAT: u8 = 1;

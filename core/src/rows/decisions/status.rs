@@ -1,104 +1,13 @@
-//! The facts about a set of rows that an operator sees.
-
-use serde::{Deserialize, Serialize};
+//! Derives the status that an operator sees from a survey.
 
 use super::plan::{first_layout, wanted_layout};
 use super::survey::{Survey, list_causes};
 use crate::plural::count;
-use crate::rows::model::layout::{Layout, Member, ShardSizes};
+use crate::rows::model::layout::{Layout, Member};
 use crate::rows::model::message::{Failure, Report, Wish};
 use crate::rows::model::record::Record;
+use crate::rows_status::{RowsChange, RowsHealth, RowsMember, RowsStatus, ShardSizes};
 use crate::wording::list;
-
-/// The verdict on a set of rows. Displays in lower case.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::VariantArray)]
-#[serde(rename_all = "snake_case")]
-#[strum(serialize_all = "snake_case")]
-#[non_exhaustive]
-pub enum RowsHealth {
-    /// This node has not found out.
-    Unknown,
-    /// No instance has a layout, so requests fail.
-    Unfounded,
-    /// The rows that the disks had before the founding are being put in place. Requests wait.
-    Founding,
-    /// Every row has all its copies.
-    Healthy,
-    /// Requests succeed, but rows lack a copy.
-    Degraded,
-    /// Requests for some keys fail, or instances belong to different foundings.
-    Failing,
-}
-
-/// The state of a set of replicated rows, as one node sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct RowsStatus {
-    /// The name of the ring.
-    pub ring: String,
-    /// The name of the rows.
-    pub name: String,
-    /// The verdict.
-    pub health: RowsHealth,
-    /// The reason for the verdict, and what to do.
-    pub summary: String,
-    /// The number of steps that the fleet has decided.
-    pub step: u64,
-    /// The change that is running.
-    pub change: Option<RowsChange>,
-    /// The members of the installed layout, and then those that only the pending one has.
-    pub members: Vec<RowsMember>,
-    /// The installed shard sizes.
-    pub shard_sizes: ShardSizes,
-    /// Why this node is not ready.
-    pub not_ready: Option<String>,
-    /// Whether this node may stop now, without failing requests or leaving a row with one copy.
-    pub may_stop: bool,
-    /// Whether this node has a disk that must be kept. Only a leave or a drain ends that.
-    pub is_disk_needed: bool,
-    /// The rows that this process has copied from or to other instances, apart from writes.
-    pub rows_copied: u64,
-    /// The rows that this process has removed, because they had moved or expired.
-    pub rows_removed: u64,
-}
-
-/// A change of the layout.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct RowsChange {
-    /// What changes.
-    pub description: String,
-    /// The rows that the members have copied for it.
-    pub rows_copied: u64,
-    /// The most rows that are left to copy, once they have been counted.
-    pub rows_left: Option<u64>,
-    /// The instances that have not finished copying.
-    pub waits_for: Vec<String>,
-    /// Why the change cannot finish at present.
-    pub obstacle: Option<String>,
-}
-
-/// A member of a layout.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct RowsMember {
-    /// The instance's id.
-    pub id: String,
-    /// The instance's zone.
-    pub zone: String,
-    /// The id of its disk.
-    pub disk: String,
-    /// Whether only the pending layout has it.
-    pub is_joining: bool,
-    /// Whether only the installed layout has it.
-    pub is_leaving: bool,
-    /// Why it lacks rows or cannot serve them.
-    pub problem: Option<String>,
-    /// Whether that problem is only a running comparison with the other replicas, as after every start.
-    pub is_catching_up: bool,
-    /// Whether it may stop now, because all members in the other domains have their rows.
-    pub may_stop: bool,
-}
 
 impl RowsStatus {
     /// Returns the status of the fleet, with the fields about this node as on a gateway.

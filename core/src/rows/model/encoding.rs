@@ -11,7 +11,7 @@ use siphasher::sip::SipHasher13;
 
 use super::message::Failure;
 use super::row::{Row, RowKey, RowStore, ScannedRow, UnreadableRow};
-use crate::sharding::frame::{from_payload, to_payload};
+use crate::payload::{from_payload, to_payload};
 
 /// The maximum size of an encoded row that is written, in bytes.
 pub const MAX_ROW: usize = 1 << 20;

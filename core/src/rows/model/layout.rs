@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::plural::count;
 use crate::ring::Placement;
+use crate::rows_status::ShardSizes;
 
 /// The lowest replication factor with which a majority survives the loss of a domain.
 pub const MIN_REPLICAS: usize = 3;
@@ -65,18 +66,6 @@ impl Replication {
     pub(crate) const fn majority(self) -> usize {
         self.factor / 2 + 1
     }
-}
-
-/// The number of instances among which each tenant's rows are divided: its shuffle shard.
-///
-/// 0 means all instances, and is the default. Any other size below the replication factor counts as that factor. With
-/// zones, a size is rounded up to a multiple of their number.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ShardSizes {
-    /// The size for tenants that are not listed.
-    pub default: usize,
-    /// The sizes of particular tenants.
-    pub tenants: BTreeMap<String, usize>,
 }
 
 /// All that decides where a key lies. Health is no part of it.

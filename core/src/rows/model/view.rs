@@ -9,8 +9,8 @@ use smallvec::{SmallVec, smallvec};
 use super::layout::{DiskId, Layout, Member};
 use super::message::{MAX_RECORD, Target};
 use super::record::{Record, Stamp};
+use crate::payload::{from_payload, to_payload};
 use crate::ring::{Desc, Instance, InstanceState, Operation, RingOptions, Shard, Snapshot};
-use crate::sharding::frame::{from_payload, to_payload};
 
 /// Disks in the order of their ids.
 pub type Disks = SmallVec<[DiskId; 3]>;

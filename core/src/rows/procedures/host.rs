@@ -7,10 +7,10 @@ use futures_util::future::BoxFuture;
 
 use crate::clock::Now;
 use crate::rows::Rule;
-use crate::rows::decisions::status::RowsStatus;
 use crate::rows::decisions::upkeep::Standing;
 use crate::rows::model::layout::Replication;
 use crate::rows::model::message::{Request, Response, Target};
+use crate::rows_status::RowsStatus;
 
 /// The fixed settings of one set of rows on one node.
 #[derive(Clone, Debug)]

@@ -8,9 +8,9 @@ use super::observe::SURVEY_LIMIT;
 use super::replica::Replica;
 use crate::rows::Rule;
 use crate::rows::decisions::plan::why_leave_cannot_finish;
-use crate::rows::decisions::status::{RowsHealth, RowsStatus};
 use crate::rows::decisions::survey::Survey;
 use crate::rows::decisions::upkeep::Standing;
+use crate::rows_status::{RowsHealth, RowsStatus};
 
 /// How long a leave waits for a replacement that is not in the ring yet, because it has started at the same moment.
 const GRACE: Duration = Duration::from_secs(2);

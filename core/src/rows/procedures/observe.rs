@@ -11,12 +11,12 @@ use super::Rows;
 use super::replica::Replica;
 use crate::backoff::Backoff;
 use crate::rows::decisions::plan::{Change, first_layout, next_change};
-use crate::rows::decisions::status::RowsHealth;
 use crate::rows::decisions::survey::Survey;
-use crate::rows::model::layout::{DiskId, ShardSizes};
+use crate::rows::model::layout::DiskId;
 use crate::rows::model::message::{Body, Failure, Reply, Target, Wish};
 use crate::rows::model::record::Stamp;
 use crate::rows::model::view::View;
+use crate::rows_status::{RowsHealth, ShardSizes};
 
 /// The time limit for a probe or a vote.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

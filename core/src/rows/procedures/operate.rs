@@ -11,8 +11,9 @@ use super::observe::{PROBE_TIMEOUT, SURVEY_LIMIT};
 use crate::rows::decisions::plan;
 use crate::rows::decisions::survey::Survey;
 use crate::rows::model::error::{RowsError, RowsErrorKind as Kind};
-use crate::rows::model::layout::{DiskId, Layout, ShardSizes};
+use crate::rows::model::layout::{DiskId, Layout};
 use crate::rows::model::message::Body;
+use crate::rows_status::ShardSizes;
 
 /// How long a call waits while its change cannot proceed. A change that is copying rows has no time limit.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -10,6 +10,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use super::Rows;
 use super::exchange::id_of;
 use super::gather::{Gathered, Plan};
+use crate::payload::from_payload;
 use crate::rows::model::encoding::{Entry, expiry};
 use crate::rows::model::error::{RowsError, RowsErrorKind as Kind};
 use crate::rows::model::layout::DiskId;
@@ -17,7 +18,6 @@ use crate::rows::model::message::{Body, Failure, Reply};
 use crate::rows::model::row::{Row, RowKey, ScannedRow, UnreadableRow};
 use crate::rows::model::selection::Position;
 use crate::rows::model::view::View;
-use crate::sharding::frame::from_payload;
 
 /// The number of rows for which a scan asks each member at a time.
 const SCAN_LIMIT: usize = 256;

@@ -6,9 +6,10 @@ use std::time::Duration;
 use crate::ring::Placement;
 use crate::rows::decisions::survey::Survey;
 use crate::rows::decisions::upkeep::Standing;
-use crate::rows::model::layout::{DiskId, Layout, Member, Replication, ShardSizes};
+use crate::rows::model::layout::{DiskId, Layout, Member, Replication};
 use crate::rows::model::message::{Failure, Progress, Report, Wish};
 use crate::rows::model::record::Record;
+use crate::rows_status::ShardSizes;
 
 pub(super) const ZONES: Replication = Replication { factor: 3, has_zones: true, placement: Placement::Dskit };
 

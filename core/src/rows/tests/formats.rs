@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::fixtures::{disk, layout, member, record, report};
+use crate::payload::{from_payload, to_payload};
 use crate::rows::decisions::saved::Saved;
 use crate::rows::model::encoding::{Entry, MAX_ROW};
 use crate::rows::model::message::{
@@ -22,7 +23,6 @@ use crate::rows::model::record::Record;
 use crate::rows::model::row::{Row, RowKey, UnreadableRow};
 use crate::rows::model::selection::{Position, Selection};
 use crate::rows::model::view::View;
-use crate::sharding::frame::{from_payload, to_payload};
 use crate::test_support::seeds::seeds;
 
 const BALLOT: Ballot = Ballot { round: 2, proposer: 3 };

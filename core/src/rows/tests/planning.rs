@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use super::fixtures::{disk, layout, record, survey, unfounded};
 use crate::rows::decisions::plan::{Change, accept_loss, first_layout, next_change};
 use crate::rows::decisions::survey::Survey;
-use crate::rows::model::layout::{DiskId, ShardSizes};
+use crate::rows::model::layout::DiskId;
 use crate::rows::model::message::{Report, Wish};
 use crate::rows::model::record::Record;
+use crate::rows_status::ShardSizes;
 
 fn begin(ids: &str) -> Option<Change> {
     Some(Change::Begin(layout(ids)))

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::fixtures::{active, disk, layout, member, record, survey, unfounded};
-use crate::rows::decisions::status::{RowsHealth, RowsStatus};
 use crate::rows::decisions::survey::Survey;
 use crate::rows::decisions::upkeep::{Standing, Upkeep};
 use crate::rows::model::message::{Failure, Progress, Wish};
 use crate::rows::model::record::Record;
+use crate::rows_status::{RowsHealth, RowsStatus};
 
 fn status(survey: &Survey) -> RowsStatus {
     RowsStatus::of("ring", "profiles", survey)

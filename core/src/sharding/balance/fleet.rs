@@ -1,7 +1,8 @@
 //! The instances that accept shards, and their placement by count.
 
-use super::load::Load;
-use crate::sharding::placement::{hash_name, mix, place};
+use crate::claims::Load;
+use crate::hash::mix;
+use crate::sharding::placement::{hash_name, place};
 use crate::sharding::table::Peer;
 
 /// No plan gives an instance more than this multiple of its share of the shards, rounded up.

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
 use super::fleet::Fleet;
-use super::load::Load;
+use crate::claims::Load;
 
 /// Shards leave an instance while its load is above this percentage of its limit.
 const GOAL_PERCENT: u128 = 105;

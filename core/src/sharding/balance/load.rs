@@ -1,12 +1,9 @@
-//! Measures a shard's load, and encodes it for claims and plans.
+//! Measures a shard's load.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-const MANTISSA_BITS: u32 = 10;
-
-/// Loads are cut off at this many bits, so that their sums and products cannot overflow.
-const VALUE_BITS: u32 = 48;
+use crate::claims::Load;
 
 /// The number of half rounds that a [`Window`] covers.
 const BUCKETS: usize = 10;
@@ -14,23 +11,6 @@ const BUCKETS: usize = 10;
 /// A burst spans at most this many buckets, and exceeds all others by this factor.
 const BURST_BUCKETS: usize = 3;
 const BURST_FACTOR: u64 = 3;
-
-/// A load per minute, to within 0.2 %, as a shift followed by a mantissa. This is a wire format.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::sharding) struct Load(pub(in crate::sharding) u16);
-
-impl Load {
-    pub(in crate::sharding) fn new(per_minute: u64) -> Self {
-        let value = per_minute.min((1 << VALUE_BITS) - 1);
-        let shift = (u64::BITS - value.leading_zeros()).saturating_sub(MANTISSA_BITS);
-        Self((shift << MANTISSA_BITS) as u16 | (value >> shift) as u16)
-    }
-
-    pub(in crate::sharding) fn per_minute(self) -> u64 {
-        let shift = u32::from(self.0 >> MANTISSA_BITS).min(VALUE_BITS - MANTISSA_BITS);
-        u64::from(self.0 % (1 << MANTISSA_BITS)) << shift
-    }
-}
 
 /// The load of a running shard over the last five rounds. Unlike an exponential average, it forgets even an absurd
 /// charge within that time.

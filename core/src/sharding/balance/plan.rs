@@ -1,17 +1,13 @@
-//! The planner's published decision, and the targets that follow from it. All versions must compute the same targets
-//! and the same hash.
+//! Makes plans, and computes the targets that follow from them. All versions must compute the same targets.
 
 use std::collections::BTreeMap;
 
 use super::fleet::Fleet;
 use super::layout::Layout;
-use super::load::Load;
-use crate::sharding::placement::{hash_name, mix};
-
-/// The sizes of a plan's numbers, which must fit into the notes of a claim.
-pub(in crate::sharding) const GENERATION_BITS: u32 = 24;
-pub(in crate::sharding) const FLEET_BITS: u32 = 25;
-pub(in crate::sharding) const TAG_BITS: u32 = 18;
+use crate::claims::Load;
+use crate::claims::plan::{Content, FLEET_BITS, GENERATION_BITS, Plan, TAG_BITS};
+use crate::hash::mix;
+use crate::sharding::placement::hash_name;
 
 /// The number of generations that are tried, in order to give each instance a tag of its own.
 const TAG_ATTEMPTS: usize = 64;
@@ -19,40 +15,10 @@ const TAG_ATTEMPTS: usize = 64;
 /// In a fleet other than the plan's, at most one in so many shards moves to restore the balance.
 const REPAIR_DIVISOR: usize = 8;
 
-/// The published content of a [`Plan`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::sharding) struct Content {
-    pub(in crate::sharding) generation: u32,
-    /// The digest of the fleet for which the plan was made.
-    pub(in crate::sharding) fleet: u32,
-    /// The shards that are not placed by count, each with the tag of its instance.
-    pub(in crate::sharding) exceptions: BTreeMap<u32, u32>,
-    /// The shards' loads when the plan was made.
-    pub(in crate::sharding) loads: BTreeMap<u32, Load>,
-}
-
-/// A placement by load.
-#[derive(Debug, PartialEq, Eq)]
-pub(in crate::sharding) struct Plan {
-    hash: u64,
-    content: Content,
-}
-
-impl From<Content> for Plan {
-    fn from(content: Content) -> Self {
-        let head = [content.generation, content.fleet, content.exceptions.len() as u32];
-        let exceptions = content.exceptions.iter().flat_map(|(shard, tag)| [*shard, *tag]);
-        let loads = content.loads.iter().flat_map(|(shard, load)| [*shard, load.0.into()]);
-        let numbers = head.into_iter().chain(exceptions).chain(loads);
-        let hash = numbers.fold(0, |hash, number| mix(hash ^ u64::from(number)));
-        Self { hash, content }
-    }
-}
-
 impl Plan {
     /// Returns the successor of `previous` that has these targets, or `None` if no generation can express them.
     pub(super) fn after(previous: Option<&Self>, fleet: &Fleet, targets: &[usize], loads: &[Load]) -> Option<Self> {
-        let next = previous.map_or(0, |plan| plan.content.generation + 1);
+        let next = previous.map_or(0, |plan| plan.content().generation + 1);
         let has_distinct_tags = |generation: &u32| by_tag(fleet, *generation).len() == fleet.instances.len();
         let generation = (next..1 << GENERATION_BITS).take(TAG_ATTEMPTS).find(has_distinct_tags)?;
 
@@ -74,20 +40,12 @@ impl Plan {
     }
 
     fn load(&self, shard: u32) -> Load {
-        self.content.loads.get(&shard).copied().unwrap_or_default()
-    }
-
-    pub(in crate::sharding) const fn content(&self) -> &Content {
-        &self.content
-    }
-
-    pub(in crate::sharding) const fn hash(&self) -> u64 {
-        self.hash
+        self.content().loads.get(&shard).copied().unwrap_or_default()
     }
 
     /// Of two plans, the one with the greater rank counts.
     pub(in crate::sharding) fn rank(&self) -> impl Ord + use<> {
-        (self.content.generation, self.hash)
+        (self.content().generation, self.hash())
     }
 
     /// Returns each shard's instance under a plan, or by count if there is none.
@@ -98,12 +56,12 @@ impl Plan {
     /// Applies the exceptions. If the fleet has changed since the plan was made, restores the balance by the plan's
     /// loads.
     fn targets(&self, fleet: &Fleet) -> Vec<usize> {
-        let instances = by_tag(fleet, self.content.generation);
-        let exception = |shard: u32| instances.get(self.content.exceptions.get(&shard)?);
+        let instances = by_tag(fleet, self.content().generation);
+        let exception = |shard: u32| instances.get(self.content().exceptions.get(&shard)?);
         let mut targets: Vec<_> =
             (0..).zip(&fleet.homes).map(|(shard, home)| *exception(shard).unwrap_or(home)).collect();
         enforce_capacities(fleet, &mut targets);
-        if targets.is_empty() || self.content.fleet == short_digest(fleet) {
+        if targets.is_empty() || self.content().fleet == short_digest(fleet) {
             return targets;
         }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::fleet::Fleet;
 use super::layout::Layout;
-use super::load::Load;
-use super::plan::Plan;
+use crate::claims::Load;
+use crate::claims::plan::Plan;
 
 /// Shards move once an instance has been above this percentage of its limit in [`TRIGGER_ROUNDS`] successive rounds.
 pub(super) const TRIGGER_PERCENT: u128 = 110;

@@ -14,11 +14,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::record::{Closed, Content, Lane, LeaseTable, Move, Operation, Record, Redirect, Response, Side};
+use super::request::{Operation, Response, Side};
 use super::transaction::Transaction;
 use super::{Goal, LeaseEvent, Leases};
-use crate::sharding::claim::Session;
-use crate::sharding::placement::mix;
+use crate::claims::Session;
+use crate::claims::lease_record::{Closed, Content, Lane, LeaseTable, Move, Record, Redirect};
+use crate::hash::mix;
 use crate::sharding::rules::Rule;
 
 /// An operator's request. `S` identifies the destination.

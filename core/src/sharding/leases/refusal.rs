@@ -1,7 +1,7 @@
 //! The reasons why a node does not use the table that it found.
 
 use super::Leases;
-use super::record::LeaseTable;
+use crate::claims::lease_record::LeaseTable;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub(in crate::sharding) enum Refusal {

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use super::Leases;
-use super::record::{Closed, Content, Lane, LeaseTable, Operation, Record, Response, Side};
 use super::refusal::Refusal;
+use super::request::{Operation, Response, Side};
 use super::transaction::Transaction;
+use crate::claims::lease_record::{Closed, Content, Lane, LeaseTable, Record};
 use crate::sharding::rules::Rule;
 
 /// The read that is in flight. The later steps carry the result from the home store.

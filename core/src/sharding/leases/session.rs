@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::record::{Content, Lane, Operation, Response, Side};
+use super::request::{Operation, Response, Side};
 use super::witness::Progress;
 use super::{Goal, Leases, Tenure};
-use crate::sharding::claim::Session;
+use crate::claims::Session;
+use crate::claims::lease_record::{Content, Lane};
 use crate::sharding::rules::Rule;
 
 /// A session of this node.

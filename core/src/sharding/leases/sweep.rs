@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use super::record::{Lane, Operation, Response, Side};
+use super::request::{Operation, Response, Side};
 use super::{Goal, Leases};
+use crate::claims::lease_record::Lane;
 
 /// How often a listing is repeated, one lease apart. A request that timed out can still create its session later.
 const REPEATS: u32 = 3;

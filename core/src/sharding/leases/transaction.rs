@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::moving::MoveStep;
-use super::record::{Content, Lane, LeaseTable, Operation, Response};
+use super::request::{Operation, Response};
 use super::search::Search;
 use super::{Goal, LeaseEvent, Leases};
-use crate::sharding::placement::mix;
+use crate::claims::lease_record::{Content, Lane, LeaseTable};
+use crate::hash::mix;
 use crate::sharding::rules::Rule;
 
 /// The longest delay before a write of the table is retried after a conflict.

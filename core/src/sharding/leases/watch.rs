@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::record::{Content, Lane, Operation, Record, Response, Side};
+use super::request::{Operation, Response, Side};
 use super::{Goal, Leases};
-use crate::sharding::claim::Session;
+use crate::claims::Session;
+use crate::claims::lease_record::{Content, Lane, Record};
 use crate::sharding::participants::WATCHED_SESSIONS;
 use crate::sharding::rules::Rule;
 

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::record::{Content, Lane, Operation, Record, Response};
+use super::request::{Operation, Response};
 use super::{Goal, Leases};
+use crate::claims::lease_record::{Content, Lane, Record};
 
 /// An established peer, as its claim describes it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

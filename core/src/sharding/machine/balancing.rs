@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use super::handoff::Slot;
 use super::{Output, ShardMachine, Stage};
-use crate::sharding::balance::{BALANCE_ROUND, Fleet, Load, MIN_LOAD, PauseStamp, Plan, Planner, is_enough};
-use crate::sharding::claim::{BalanceNotes, Claim};
+use crate::claims::plan::Plan;
+use crate::claims::{BalanceNotes, Claim, Load, PauseStamp};
+use crate::sharding::balance::{BALANCE_ROUND, Fleet, MIN_LOAD, Planner, is_enough};
 use crate::sharding::participants::{Agreement, Member};
 use crate::sharding::status::BalancingStatus;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::handoff::Phase;
 use super::{Output, ShardMachine, StopReason};
-use crate::sharding::claim::Held;
+use crate::claims::Held;
 use crate::sharding::participants::{Agreement, Member};
 use crate::sharding::rules::Rule;
 

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use super::standby::FailedLoads;
 use super::{Origin, Output, ShardMachine, Stage, StopReason};
-use crate::sharding::balance::Load;
-use crate::sharding::claim::{Held, View};
+use crate::claims::{Held, Load, View};
 use crate::sharding::leases::{Goal, LeaseEvent, Tenure};
 use crate::sharding::participants::Agreement;
 use crate::sharding::rules::Rule;

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use super::states::Offer;
 use super::{Origin, ShardMachine, Source};
-use crate::sharding::claim::{Borrowed, LOAN_TAG_BITS, LoanNotes};
+use crate::claims::{Borrowed, LOAN_TAG_BITS, LoanNotes};
 use crate::sharding::participants::{Member, Participants};
 use crate::sharding::table::Peer;
 use crate::sharding::transfer::Receipt;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Admission, Endpoint};
-use crate::sharding::claim::{Board, Publication};
-use crate::sharding::leases::{Lane, LeaseOrder, Request, Response, Side};
+use crate::claims::lease_record::Lane;
+use crate::claims::{Board, Publication};
+use crate::sharding::leases::{LeaseOrder, Request, Response, Side};
 use crate::sharding::participants::RingView;
 use crate::sharding::table::{Peer, ShardTable};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::handoff::Slot;
 use super::{Output, ShardMachine};
-use crate::sharding::claim::{PortNotes, process_tag};
+use crate::claims::{PortNotes, process_tag};
 use crate::sharding::participants::Member;
 use crate::sharding::table::Peer;
 use crate::wording::list;

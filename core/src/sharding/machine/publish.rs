@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::handoff::Slot;
 use super::standby::doubled;
 use super::{BUSY_TICK, Output, ShardMachine, Stage};
-use crate::sharding::claim::{Claim, Figures, Held, Notes, Publication, View};
+use crate::claims::{Claim, Figures, Held, Notes, Publication, View};
 use crate::sharding::participants::{Agreement, REFRESH_BEATS};
 
 /// The initial and maximum delays before an unchanged claim is published again, while the table is not settled. Without

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::handoff::{Phase, Slot};
 use super::{Output, ShardMachine, Stage, Summary};
+use crate::claims::Load;
 use crate::cold::ColdSort as _;
-use crate::sharding::balance::Load;
 use crate::sharding::leases::Leases;
 use crate::sharding::participants::Agreement;
 use crate::sharding::status::{InstanceShards, ShardStatus, ShardingStatus};

@@ -17,7 +17,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{ShardMachine, Stage, StopReason};
-use crate::sharding::frame::{Verb, from_payload};
+use crate::payload::from_payload;
+use crate::sharding::frame::Verb;
 use crate::sharding::transfer::{CHUNK, FIRST_CHUNK, Manifest, Position, Query, WINDOW};
 
 const NO_STATE: &str = "the previous run left no state";

@@ -4,10 +4,9 @@
 use std::time::Duration;
 
 use super::{Output, ShardMachine, Stage};
+use crate::claims::{LeaseStores, Notes, query_id};
 use crate::cold::ColdSort as _;
-use crate::sharding::claim::{Notes, query_id};
 use crate::sharding::lease_status::LeaseStatus;
-use crate::sharding::lease_stores::LeaseStores;
 use crate::sharding::leases::{Goal, LeaseOrder, Leases, Side, Witness};
 use crate::sharding::participants::Member;
 use crate::sharding::rules::Rule;

@@ -17,9 +17,10 @@ use stateright::{Checker, Model, Property};
 
 use super::histories::seed_count;
 use super::{Store, is_backed};
+use crate::claims::lease_record::Lane;
 use crate::sharding::leases::{Goal, LeaseEvent, Leases, Tenure};
 use crate::sharding::rules::{Rule, Rules};
-use crate::sharding::{Lane, LeaseOrder, Operation, Request, Response, Side};
+use crate::sharding::{LeaseOrder, Operation, Request, Response, Side};
 use crate::test_support::seeds::{assert_total, seeds};
 
 const TICK: Duration = Duration::from_secs(1);

@@ -8,9 +8,9 @@ use rand::RngExt as _;
 use super::Store;
 use super::histories::{Faults, NODES, inject, seed_count};
 use super::world::{LEASE, SHARDS, STORES, World, ms};
-use crate::sharding::leases::record::Content;
+use crate::claims::lease_record::{Content, Lane, Record};
 use crate::sharding::rules::Rule;
-use crate::sharding::{Input, Lane, LeaseOrder, Operation, Record, Request};
+use crate::sharding::{Input, LeaseOrder, Operation, Request};
 use crate::test_support::seeds::{assert_total, seeds};
 
 const STEPS: usize = 9;

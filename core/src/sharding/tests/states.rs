@@ -6,8 +6,10 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::world::World;
+use crate::claims::Board;
 use crate::clock::Now;
-use crate::sharding::frame::{Verb, to_payload};
+use crate::payload::to_payload;
+use crate::sharding::frame::Verb;
 use crate::sharding::transfer::{Manifest, Position, Query};
 use crate::sharding::*;
 

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::world::{World, ms};
+use crate::claims::Board;
 use crate::clock::Now;
 use crate::kv::Mergeable as _;
 use crate::sharding::rules::Rule;

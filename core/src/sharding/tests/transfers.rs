@@ -10,7 +10,8 @@ use rand::RngExt as _;
 use serde::Serialize;
 
 use super::world::World;
-use crate::sharding::frame::{MessageErrorKind as Kind, Verb, to_payload};
+use crate::payload::to_payload;
+use crate::sharding::frame::{MessageErrorKind as Kind, Verb};
 use crate::sharding::transfer::{Manifest, Query};
 use crate::sharding::{Failure, Search, SearchStep, Source, State};
 

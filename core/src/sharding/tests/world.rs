@@ -10,6 +10,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::moves::{self, Strikes};
 use super::transfers::{Fetch, Progress, Transfers};
 use super::{Store, is_backed};
+use crate::claims::Board;
+use crate::claims::lease_record::Lane;
 use crate::clock::Now;
 use crate::kv::Mergeable as _;
 use crate::sharding::rules::Rule;

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_core::payload::to_payload;
 use annulus_core::sharding::SharedLoss;
-use annulus_core::sharding::frame::{Verb, to_payload};
+use annulus_core::sharding::frame::Verb;
 use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep_until};
 

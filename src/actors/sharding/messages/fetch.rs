@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use annulus_core::sharding::frame::{Verb, to_payload};
+use annulus_core::payload::to_payload;
+use annulus_core::sharding::frame::Verb;
 use annulus_core::sharding::transfer::{CHUNK, Manifest, Position, Query, Receipt, WINDOW};
 use annulus_core::sharding::{Failure, SearchStep, Source, State};
 use bytes::Bytes;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use annulus_core::sharding::frame::{from_payload, to_payload};
+use annulus_core::payload::{from_payload, to_payload};
 use annulus_core::sharding::transfer::MAX_STATE;
 use annulus_core::sharding::{Source, State, StopReason};
 use bytes::Bytes;

@@ -11,8 +11,8 @@ use crate::http::error::ApiError;
 use crate::http::handlers::migration;
 use crate::http::pages::display::{exact_millis, visible};
 use crate::http::pages::forms::{input, refuse};
-use crate::http::pages::layout::{csrf_field, see_other};
-use crate::http::response::Response;
+use crate::http::pages::layout::csrf_field;
+use crate::http::response::{Response, see_other};
 use crate::http::types::{GuideOrder, GuideStatus};
 use crate::node::Node;
 

@@ -1,16 +1,16 @@
 //! Recognises Annulus's own data among raw values from Consul or etcd. A raw copy of it would have no effect.
 
+use annulus_core::claims::board_codec;
+use annulus_core::claims::lease_record::{self, Lane};
 use annulus_core::guide::{Ack, Chain};
 use annulus_core::kv::beacons::{BEACONS_KEY, BeaconsCodec};
 use annulus_core::kv::{Codec, LwwMap, LwwRegister, RecordCodec};
 use annulus_core::migration::{self, TableKey, TablePart};
 use annulus_core::ring::RingCodec;
 use annulus_core::ring::partition::PartitionRingCodec;
-use annulus_core::sharding::{self, Lane};
 use serde_json::Value as Json;
 
 use crate::actors::migration::mirror::evidence::GUIDE_KEYS;
-use crate::actors::sharding::registry::board_codec;
 use crate::config::JSON_PREFIX;
 
 /// Names the kind of data, or returns `None` for that of other programs. `key` ends with the key in the old store.
@@ -20,8 +20,8 @@ pub(super) fn kind_of(key: &str, bytes: &[u8]) -> Option<&'static str> {
     let key = key.strip_prefix(JSON_PREFIX).unwrap_or(key);
     let has_entries = |codec: &dyn Codec| codec.decode(bytes).is_ok_and(|value| !value.content().is_empty());
     // Any bytes decode as a mark, so a mark is compared with the bytes that a node writes.
-    let is_mark = || sharding::Record::decode(Lane::Mark, bytes).is_ok_and(|mark| mark.encode() == bytes);
-    let is_lease = |lane| sharding::Record::decode(lane, bytes).is_ok();
+    let is_mark = || lease_record::Record::decode(Lane::Mark, bytes).is_ok_and(|mark| mark.encode() == bytes);
+    let is_lease = |lane| lease_record::Record::decode(lane, bytes).is_ok();
 
     match TableKey::parse(key).map(|table| table.part) {
         Some(TablePart::Claims) if has_entries(&*board_codec()) => Some("a shard table"),

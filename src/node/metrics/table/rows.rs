@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use annulus_core::rows::decisions::status::{RowsHealth, RowsStatus};
+use annulus_core::rows_status::{RowsHealth, RowsStatus};
 use strum::VariantArray as _;
 
 use super::super::view::{NodeView, labelled};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use annulus::internal::dskit::running::merge_runtime_files;
-use annulus_core::inspect::RuntimeFile;
+use annulus_dskit::convert::running::merge_runtime_files;
+use annulus_dskit::inspect::RuntimeFile;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use annulus_core::cold::{ColdSort as _, CollectMap as _};
-use annulus_core::inspect::Report;
 use annulus_core::ring::fleet::without_random_suffix;
 use annulus_core::wording::list;
+use annulus_dskit::inspect::Report;
 use anyhow::{anyhow, bail};
 
 use super::cluster::Cluster;

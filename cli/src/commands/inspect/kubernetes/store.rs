@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use annulus::internal::readers::{StoreOptions, StoreReader};
 use annulus::stores::consul::ConsulOptions;
 use annulus::stores::etcd::EtcdOptions;
+use annulus_dskit::readers::{StoreOptions, StoreReader};
 use serde::Deserialize;
 
 use super::api::{Api, Refusal, url};

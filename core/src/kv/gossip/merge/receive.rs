@@ -9,14 +9,13 @@ use super::decode::decode;
 use super::outcome::{Outcome, Rejection, Source};
 use super::update::Update;
 use crate::clock::Now;
-use crate::kv::codec::{Codec, KeyCodec};
+use crate::kv::codec::KeyCodec;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::state::stored::Stored;
 use crate::kv::gossip::state::{FUTURE_REPORT_INTERVAL, Origin};
 use crate::kv::gossip::{Contents, GossipStore, Output};
 use crate::kv::pair::ExtendedPair;
-use crate::kv::value::Value;
 
 impl Contents {
     pub(crate) fn report_ahead(&self, now: Now, key: &str, ahead: Duration) {

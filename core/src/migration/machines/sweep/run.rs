@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::findings::{Finding, Findings, Mismatch};
+use crate::claims::Board;
 use crate::clock::Now;
 use crate::kv::{Value, undecodable};
 use crate::migration::machines::repair::{Repair, Request};
@@ -17,7 +18,6 @@ use crate::migration::model::values::{Difference, Overwrite, emptied, is_members
 use crate::migration::shared::requests::job::{Job, Requester, SweepJob};
 use crate::migration::shared::{Shared, Signal};
 use crate::ring::Desc;
-use crate::sharding::Board;
 
 /// The delay before a key that differs is read again. It doubles for each further read.
 const FIRST_REREAD_DELAY: Duration = Duration::from_millis(250);

@@ -13,12 +13,12 @@ use super::store::{Counter, Store, Volume};
 use super::world::{Chance, Process, World};
 use crate::ring::Placement;
 use crate::rows::Rule;
-use crate::rows::decisions::status::RowsHealth;
 use crate::rows::model::encoding::Typed;
-use crate::rows::model::layout::{Replication, ShardSizes};
+use crate::rows::model::layout::Replication;
 use crate::rows::model::record::{Record, Stamp};
 use crate::rows::model::row::Row as _;
 use crate::rows::procedures::{Rows, Settings};
+use crate::rows_status::{RowsHealth, ShardSizes};
 
 /// The first letter is the zone.
 const INSTANCES: [&str; 7] = ["a1", "b1", "c1", "a2", "b2", "c2", "a3"];

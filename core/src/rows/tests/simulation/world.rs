@@ -16,10 +16,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock::Now;
 use crate::rows::Rule;
-use crate::rows::decisions::status::RowsStatus;
 use crate::rows::decisions::upkeep::Standing;
 use crate::rows::model::message::{Request, Response, Target};
 use crate::rows::procedures::{Host, Rows};
+use crate::rows_status::RowsStatus;
 
 /// The source of all random choices.
 pub(super) struct Chance {
