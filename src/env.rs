@@ -9,6 +9,8 @@
 #![allow(clippy::disallowed_methods, reason = "the only module that reads clocks, generates seeds and starts threads")]
 
 mod blocking_reader;
+#[cfg(feature = "sharding")]
+mod clocks;
 #[cfg(feature = "durable")]
 pub(crate) mod device;
 mod memory;
@@ -142,25 +144,6 @@ impl Env {
         self.simulated.as_ref().map(|simulated| &simulated.device)
     }
 
-    /// Returns the time since boot, including the time in which the machine was suspended. Returns `None` in a
-    /// simulation, and on platforms without such a clock.
-    pub(crate) fn boot_time(&self) -> Option<Duration> {
-        match &self.simulated {
-            #[cfg(any(target_os = "linux", target_os = "android"))]
-            None => Some(read_clock(rustix::time::ClockId::Boottime)),
-            _ => None,
-        }
-    }
-
-    /// Like [`Env::boot_time`], for a monotonic clock that is cheap to read and advances with the kernel's tick.
-    pub(crate) fn coarse_time(&self) -> Option<Duration> {
-        match &self.simulated {
-            #[cfg(any(target_os = "linux", target_os = "android"))]
-            None => Some(read_clock(rustix::time::ClockId::MonotonicCoarse)),
-            _ => None,
-        }
-    }
-
     /// Returns the process's memory under each of its limits. A simulation has no limits.
     pub(crate) fn memory(&self) -> Vec<Memory> {
         if self.simulated.is_none() { memory::measure() } else { Vec::new() }
@@ -177,12 +160,6 @@ impl Env {
             Some(_) => task::spawn(work),
         }
     }
-}
-
-#[cfg(any(target_os = "linux", target_os = "android"))]
-fn read_clock(clock: rustix::time::ClockId) -> Duration {
-    let time = rustix::time::clock_gettime(clock);
-    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
 }
 
 impl fmt::Debug for Env {

@@ -1,5 +1,6 @@
 //! Checks the rendered manual in a real browser.
 
+#[cfg(feature = "slow")]
 mod slow {
     use std::process::Command;
 

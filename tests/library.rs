@@ -4,12 +4,14 @@
 //! `cargo test --test library stores::memory::`.
 
 #![allow(clippy::unwrap_used)]
+#![cfg_attr(not(feature = "slow"), allow(dead_code, unused_imports, reason = "the slow tests share these helpers"))]
 
 mod book;
 mod compatibility;
 mod config;
 mod http;
 mod instances;
+#[cfg(feature = "slow")]
 mod interop;
 mod membership;
 mod migration;

@@ -8,6 +8,7 @@ mod joining;
 mod labels;
 mod lost_packets;
 mod new_addresses;
+#[cfg(feature = "slow")]
 mod propagation;
 mod restarts;
 mod reused_addresses;

@@ -1,5 +1,6 @@
 //! Tests of hash rings and partition rings.
 
+#[cfg(feature = "slow")]
 mod balance;
 mod cortex;
 mod data_in_place;

@@ -6,11 +6,14 @@ mod failover;
 mod full_stops;
 mod handoff;
 mod hot_spots;
+#[cfg(feature = "slow")]
 mod identity;
 mod journal;
 mod keys;
+#[cfg(feature = "slow")]
 mod kubernetes;
 mod labels;
+#[cfg(feature = "slow")]
 mod large_tables;
 mod lease_moves;
 mod leases;
@@ -21,6 +24,7 @@ mod mixed_balancing;
 mod namespaces;
 mod owners;
 mod pauses;
+#[cfg(feature = "slow")]
 mod processes;
 mod servers;
 mod settings;

@@ -9,6 +9,7 @@ mod consul_acls;
 mod consul_load;
 mod consul_malformed_responses;
 mod consul_names;
+#[cfg(feature = "slow")]
 mod consul_outage;
 mod consul_tls;
 mod contract;
@@ -16,10 +17,12 @@ mod durable;
 mod etcd;
 mod failover;
 mod json_values;
+#[cfg(feature = "slow")]
 mod large_maps;
 mod large_writes;
 mod local_copies;
 mod long_queues;
+#[cfg(feature = "slow")]
 mod map_removals;
 mod memory;
 mod order;

@@ -4,7 +4,7 @@ use std::io;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
-use tokio::task::{JoinHandle, LocalSet};
+use tokio::task::JoinHandle;
 
 use super::Env;
 use crate::task;
@@ -34,6 +34,7 @@ impl Worker {
     }
 }
 
+#[cfg(feature = "sharding")]
 impl Env {
     /// Runs the future from `main` in a `LocalSet` on a new thread, which ends with it. In a simulation, the future
     /// runs in the current `LocalSet`.
@@ -46,7 +47,8 @@ impl Env {
             task::spawn_local(main());
             return Ok(());
         }
-        start_thread(name, |runtime| runtime.block_on(async { LocalSet::new().run_until(main()).await })).map(drop)
+        start_thread(name, |runtime| runtime.block_on(async { tokio::task::LocalSet::new().run_until(main()).await }))
+            .map(drop)
     }
 }
 

@@ -47,7 +47,7 @@ impl Node {
     }
 
     /// Returns the changes that the node recorded in the last few minutes, for the overview page.
-    #[cfg(feature = "http")]
+    #[cfg(feature = "pages")]
     pub(crate) fn recent_changes(&self) -> crate::actors::diagnostics::history::RecentChanges {
         self.system.events.history().recent(self.system.env.now())
     }

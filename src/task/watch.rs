@@ -79,6 +79,7 @@ impl<T> Receiver<T> {
         self.value.mark_changed();
     }
 
+    #[cfg(feature = "sharding")]
     pub(crate) fn mark_unchanged(&mut self) {
         self.value.mark_unchanged();
     }

@@ -4,6 +4,7 @@
 //! that commit: every key of each backend in `NAME.json`, and the files of `node-0`. The nodes run in virtual time.
 //! The submodules check the additions of later formats in the same way.
 
+#[cfg(feature = "slow")]
 mod kubernetes;
 mod lease_moves;
 mod partitions;

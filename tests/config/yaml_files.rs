@@ -364,6 +364,7 @@ async fn an_empty_key_does_not_make_a_node_unhealthy() {
     assert!(problems.iter().all(|problem| problem.code != "configuration"), "{problems:?}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -72,6 +72,7 @@ fn the_form_marks_its_condition_as_local_in_gossip() {
     assert_eq!(submit("&value=3&condition=local"), 409);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -82,6 +82,7 @@ fn the_page_follows_every_stage_and_tolerates_double_clicks() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use annulus::Node;
     use annulus_testkit::cluster::fleet::{Fleet, WAIT_TIMEOUT, two_stores};

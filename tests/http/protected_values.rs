@@ -411,6 +411,7 @@ async fn a_node_does_not_pass_on_the_keys_in_other_nodes_problems() {
     fleet.stop().await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -218,6 +218,7 @@ fn steps_need_permission_and_rows_that_the_node_runs() {
     assert_eq!(without.metric("health", ""), None);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

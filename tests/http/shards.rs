@@ -123,6 +123,7 @@ fn send_requests(cluster: &Cluster, shards: &[u32], minutes: u32) {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

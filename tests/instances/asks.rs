@@ -218,6 +218,7 @@ fn a_handler_runs_in_a_span_that_gets_the_callers_context() {
     assert_eq!(*received.lock(), [b"caller"]);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -22,6 +22,7 @@ fn start(files: &Arc<Vec<MemberFiles>>) -> (Cluster, Fleet) {
     }))
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -91,6 +91,7 @@ fn an_ask_whose_instance_crashes_is_not_sent_to_the_next_process() {
     assert_eq!(cluster.run(fleet.ask(0, 1, Do::List)).unwrap(), "[1]");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -112,6 +112,7 @@ fn a_new_address_takes_effect_at_once_although_the_old_one_is_silent() {
     members.put(TestRow::new("a", 2)).unwrap();
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

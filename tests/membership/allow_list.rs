@@ -150,6 +150,7 @@ async fn a_hundred_idle_connections_do_not_block_a_join() {
     fleet.stop().await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -418,6 +418,7 @@ async fn mistyped_ring_key_reports_unknown_ring_and_the_key_that_peers_use() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

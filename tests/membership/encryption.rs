@@ -80,6 +80,7 @@ async fn installing_a_key_on_an_unencrypted_node_is_rejected() {
     fleet.stop().await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -127,6 +127,7 @@ async fn clusters_with_different_labels_stay_separate_in_either_join_direction()
     ours.stop().await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -66,6 +66,7 @@ fn lost_broadcasts_are_forgotten_in_a_fleet_that_sends_only_heartbeats() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -107,6 +107,7 @@ fn a_member_can_return_without_a_tag() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

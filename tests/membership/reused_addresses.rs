@@ -78,6 +78,7 @@ async fn take_over_an_address(customise: impl Fn(&mut Config)) {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

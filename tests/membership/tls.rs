@@ -142,6 +142,7 @@ async fn invalid_tls_files_or_settings_fail_startup() {
     assert!(text.contains("NodeBuilder::transport"), "{text}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

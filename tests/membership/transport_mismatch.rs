@@ -88,6 +88,7 @@ async fn another_label_is_not_reported_as_another_transport() {
     tokio::join!(case(TransportKind::Udp), case(TransportKind::Tcp));
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -248,6 +248,7 @@ async fn after_the_flip_nodes_keep_working_without_consul() {
     fleet.stop().await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -140,6 +140,7 @@ fn a_missing_or_misnamed_backend_fails_the_start() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -1,5 +1,6 @@
 //! Flips out of a real Consul or etcd that dies while all gates are open.
 
+#[cfg(feature = "slow")]
 mod slow {
     use std::time::Duration;
 

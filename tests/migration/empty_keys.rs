@@ -58,6 +58,7 @@ fn an_empty_key_returns_from_a_backup() {
     cluster.until("the key is back everywhere", || keys(&cluster, 2) == ["empty"]);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

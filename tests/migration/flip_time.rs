@@ -75,6 +75,7 @@ fn five_nodes_flip_within_a_reload_period_and_a_second_under_writes() {
     check_flip_time(5);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -120,6 +120,7 @@ fn guided_migration_is_rejected_when_disabled() {
     assert!(cluster.run(cluster.node(0).guide_status()).is_none());
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -68,6 +68,7 @@ fn nodes_report_seal_blockers_after_the_flip() {
     cluster.until("both ways are open again", || objects() == (false, false));
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -126,6 +126,7 @@ fn an_observer_that_would_join_a_ring_is_rejected() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

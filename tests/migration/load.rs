@@ -149,6 +149,7 @@ fn a_key_that_is_deleted_before_every_node_mirrors_is_not_reported_as_lost() {
     assert!(!node.preflight().unwrap().safe);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -173,6 +173,7 @@ fn the_inventory_counts_the_data_and_claims_a_fit_only_when_it_is_known() {
     assert!(inventory.copy_ms > 20 * KEYS as u64, "two requests a key, at 100 a second: {inventory:?}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

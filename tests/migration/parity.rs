@@ -208,6 +208,7 @@ async fn shadow_lookup_mismatches_are_counted_and_reported() {
     fleet.stop().await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -101,6 +101,7 @@ fn a_risk_that_cannot_be_checked_is_unknown() {
     assert!(earlier_release.data_loss.unwrap().unknown);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
     use crate::migration::overrides::force_flip;

@@ -344,6 +344,7 @@ async fn a_flip_and_a_rollback_do_not_wait_for_a_disk_that_hangs() {
     fleet.stop().await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -119,6 +119,7 @@ async fn a_state_change_within_one_second_is_seen_without_another_heartbeat() {
     fleet.stop().await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

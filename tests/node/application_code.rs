@@ -374,6 +374,7 @@ async fn pending_waits_return_the_cause_when_the_node_fails() {
     assert_ended(&node, &exit).await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

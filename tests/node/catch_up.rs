@@ -116,6 +116,7 @@ fn waiting_operations_end_when_the_node_stops() {
     assert!(read.is_err() && watched.is_none());
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -214,6 +214,7 @@ async fn drilled_to_death(doomed: &annulus::Node, actor: &str) -> Exit {
     tokio::time::timeout(fleet::WAIT_TIMEOUT, ended).await.expect("a node with a crash-looping actor should fail")
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -264,6 +264,7 @@ fn heartbeat_timeout_too_short_to_detect_a_hung_store_is_rejected() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

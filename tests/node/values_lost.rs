@@ -108,6 +108,7 @@ fn a_durable_fleet_reports_no_loss() {
     assert!(reporters(&cluster).is_empty());
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

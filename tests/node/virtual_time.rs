@@ -59,6 +59,7 @@ fn plain_threads_wait_without_an_executor() {
     assert!(matches!(ended, WaitError::Ended { .. }), "{ended}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -76,6 +76,7 @@ fn two_zones_serve_writes_and_reads_while_the_third_restarts() {
     assert!(service.finds(&ring.tenant_shard("shop"), "shop"));
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -74,6 +74,7 @@ fn the_fleet_is_not_healthy_while_it_lists_a_node_as_unreachable() {
     assert!(fleet["verdict"]["summary"].as_str().unwrap().contains("node-3 is unreachable"), "{fleet}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

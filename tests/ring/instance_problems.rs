@@ -458,6 +458,7 @@ async fn too_few_zones_for_the_replication_factor_is_reported() {
     fleet.stop().await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -152,6 +152,7 @@ fn a_central_store_confirms_a_leave_behind_a_cut() {
     cluster.complete();
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -45,6 +45,7 @@ fn a_partition_ring_with_another_name_is_refused_unless_the_key_is_shared() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -236,6 +236,7 @@ fn a_restart_at_another_address_after_a_crash_is_ready_within_two_heartbeats() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -57,6 +57,7 @@ fn has_future_timestamp(cluster: &Cluster) -> bool {
     all.any(|partition| partition.state_timestamp > latest)
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -38,6 +38,7 @@ fn an_owner_that_leaves_before_it_has_seen_its_entry_is_removed() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -61,6 +61,7 @@ fn a_member_that_sends_a_rejected_label_is_reported_although_it_is_alive() {
     assert!(has(&cluster, 0, "foreign_label"));
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -65,6 +65,7 @@ fn keys_keep_their_owners_through_a_rolling_restart_and_a_full_stop() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

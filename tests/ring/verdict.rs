@@ -189,6 +189,7 @@ fn ring_without_tokens_is_healthy_only_if_its_instances_own_partitions() {
     assert_eq!(idle.map(|problem| problem.subject).collect::<Vec<_>>(), ["plain"]);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use annulus_core::ring::health::verdict::RESTART_GRACE;
 

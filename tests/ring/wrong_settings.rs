@@ -84,6 +84,7 @@ fn a_first_node_without_seeds_has_no_notice_once_others_have_joined() {
     assert!(!cluster.nodes().any(has_seed_notice));
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -96,6 +96,7 @@ fn a_roll_that_waits_for_readiness_may_empty_every_disk() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -70,6 +70,7 @@ fn a_barred_disk_returns_as_a_new_member() {
     assert_eq!(fleet.copies(&newer), 3);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

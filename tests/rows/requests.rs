@@ -141,6 +141,7 @@ fn old_instances_accept_a_new_row_type_unless_they_would_drop_a_field() {
     assert_eq!(fleet.get(0, "row-0"), Ok(Some(TestRow::new("row-0", 2))));
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -55,6 +55,7 @@ fn a_deadlocked_actor_is_named_but_busy_and_idle_ones_are_not() {
     assert_eq!((stuck(), table.status().counters.cancelled), (None, 0));
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

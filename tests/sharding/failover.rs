@@ -71,6 +71,7 @@ async fn shards_fail_over_on_real_sockets_without_waiting_for_a_suspicion() {
     fleet.stop().await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

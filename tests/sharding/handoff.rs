@@ -191,6 +191,7 @@ fn a_shard_that_never_stops_is_cancelled_and_its_successor_is_warned() {
     assert!(matches!(origins.lock()[..], [Origin::Unknown, Origin::Failed(_)]), "{origins:?}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

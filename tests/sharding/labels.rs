@@ -66,6 +66,7 @@ fn a_missing_label_is_refused_while_gossip_is_the_primary() {
     assert_eq!(error.kind(), MessageErrorKind::Refused, "{error}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

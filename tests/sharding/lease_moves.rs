@@ -148,6 +148,7 @@ fn unusable_lists_of_lease_stores_are_refused() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -81,6 +81,7 @@ fn shards_stop_during_an_outage_and_resume_but_not_on_a_wiped_store() {
     cluster.run(async { service.check_history() }).unwrap();
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -206,6 +206,7 @@ fn actix_web_serves_asks_in_a_test_cluster() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

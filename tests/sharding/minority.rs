@@ -65,6 +65,7 @@ fn one_crash_in_a_fleet_of_two_does_not_stop_the_other_node() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

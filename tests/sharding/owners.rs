@@ -108,6 +108,7 @@ fn an_owner_that_is_blocked_later_keeps_its_shards_and_gets_no_more() {
     assert_entries(&cluster, &blocked, &keys(&blocked), "[1]");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

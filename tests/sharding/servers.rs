@@ -44,6 +44,7 @@ async fn shards_move_on_consul() {
     .await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -159,6 +159,7 @@ fn a_span_names_its_message_for_json_and_opentelemetry() {
     assert_eq!(run_chain(Route::Asks, 1, 0).fields["otel.kind"], "server");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -169,6 +169,7 @@ fn a_new_version_can_fall_back_to_the_old_type_and_a_state_that_is_never_decoded
     assert!(text.contains("expected a string") && text.contains("did not call take_state"), "{text}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -15,8 +15,6 @@ use annulus_testkit::servers::consul::Consul;
 use annulus_testkit::servers::etcd::Etcd;
 use annulus_testkit::servers::postgres::Postgres;
 use annulus_testkit::servers::redis::Redis;
-use backend_postgres::PostgresBackend;
-use backend_redis::RedisBackend;
 
 /// Runs the store contract on the stores of two nodes that use the backend.
 async fn check_store<B: Backend>(connect: impl Fn() -> B) {
@@ -63,7 +61,11 @@ async fn consul_reports_a_denied_write_as_an_error_and_not_as_a_conflict() {
     assert!(error.contains("consul refused write") && error.contains("Permission denied"), "{error}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
+    use backend_postgres::PostgresBackend;
+    use backend_redis::RedisBackend;
+
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

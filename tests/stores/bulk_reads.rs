@@ -99,6 +99,7 @@ async fn a_full_etcd_is_listed_in_small_pages_and_read_without_transactions() {
     assert!(matches!(batch[..], [Ok(Some(_)), Ok(None)]), "{batch:?}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

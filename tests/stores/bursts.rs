@@ -121,6 +121,7 @@ fn a_request_for_confirmation_is_repeated_if_its_stream_fails() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -252,6 +252,7 @@ async fn etcd_keeps_entries_whole_and_readable() {
     .await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -143,6 +143,7 @@ fn invalid_tls_options_are_rejected_and_debug_hides_the_private_key() {
     assert!(!shown.contains(secret) && !shown.contains("PRIVATE"), "{shown}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -117,6 +117,7 @@ fn kv(node: &Node) -> annulus::kv::Kv<Map> {
     annulus::kv::Kv::new(node.store(), "suite/")
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -6,6 +6,7 @@ mod devices;
 mod doubts;
 mod files;
 mod leaving;
+#[cfg(feature = "slow")]
 mod old_disks;
 mod roster;
 mod starts;
@@ -231,6 +232,7 @@ fn the_setting_needs_a_data_dir() {
     assert!(error.contains("memberlist.durable") && error.contains("node.data_dir"), "{error}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

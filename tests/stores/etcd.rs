@@ -526,6 +526,7 @@ fn invalid_options_are_rejected_on_construction() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

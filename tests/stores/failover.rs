@@ -12,8 +12,6 @@ use annulus_testkit::servers::consul::Consul;
 use annulus_testkit::servers::etcd::Etcd;
 use annulus_testkit::servers::postgres::Postgres;
 use annulus_testkit::servers::redis::Redis;
-use backend_postgres::PostgresBackend;
-use backend_redis::RedisBackend;
 use futures_util::future::try_join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -84,7 +82,11 @@ async fn a_client_leaves_a_consul_server_that_is_at_its_rate_limit() {
     backend.get("key", Consistency::Stale).await.unwrap();
 }
 
+#[cfg(feature = "slow")]
 mod slow {
+    use backend_postgres::PostgresBackend;
+    use backend_redis::RedisBackend;
+
     use super::*;
 
     #[tokio::test]

@@ -52,6 +52,7 @@ fn concurrent_large_writes_are_confirmed_in_time() {
 
 // Other systems have only one loopback address by default.
 #[cfg(target_os = "linux")]
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

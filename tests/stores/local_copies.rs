@@ -35,6 +35,7 @@ fn a_key_that_cannot_be_read_fails_the_load() {
     assert!(matches!(&error, StoreError::Decode { key, .. } if key == "limits/1"), "{error}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -298,6 +298,7 @@ fn a_change_that_a_later_one_has_replaced_is_confirmed() {
     fleet.assert_settles_on(None);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -137,6 +137,7 @@ async fn no_lookup_fails_while_etcd_streams_are_reset_repeatedly() {
     fleet.stop().await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

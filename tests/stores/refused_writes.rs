@@ -126,6 +126,7 @@ fn a_reader_suspects_the_store_when_all_heartbeats_stop_together() {
     cluster.until("a single death is not blamed on the store", || problem_texts(&cluster).contains("forget"));
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

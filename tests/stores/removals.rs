@@ -143,6 +143,7 @@ fn switch(cluster: &Cluster, file: &RuntimeFile, primary: &str, mirrors: bool) {
     assert!(cluster.nodes().all(|node| node.primary_store().to_string() == primary));
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

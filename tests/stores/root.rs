@@ -195,6 +195,7 @@ fn gossip_ignores_the_root_and_a_node_with_another_root_refuses_leases() {
     assert!(refusal.contains("kv.root"), "{refusal}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

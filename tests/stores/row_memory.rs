@@ -238,6 +238,7 @@ fn phases_that_grow(small: Data, large: Data) -> Vec<&'static str> {
     growing
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

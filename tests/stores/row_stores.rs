@@ -201,6 +201,7 @@ async fn unreadable_rows_are_not_checked_without_a_way_to_damage_one() {
     check(Fault::SkipsUnreadableRows, false).await.unwrap();
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -91,6 +91,7 @@ async fn heartbeats_do_not_wait_behind_a_backlog_of_reads() {
     fleet.stop().await;
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

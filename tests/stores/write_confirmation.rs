@@ -160,6 +160,7 @@ fn a_client_confirms_relative_keys_and_the_node_blames_no_peer_for_one() {
     assert!(error.to_string().contains("no running node"), "{error}");
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

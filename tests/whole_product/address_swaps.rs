@@ -408,6 +408,7 @@ fn without_tags_the_clusters_merge() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -9,6 +9,7 @@
 //! - `ANNULUS_KEY=app/map/3` adds that key's writes in the simulated servers to the history.
 
 #![allow(clippy::unwrap_used)]
+#![cfg_attr(not(feature = "slow"), allow(dead_code, unused_imports, reason = "the slow tests share these helpers"))]
 
 mod address_swaps;
 mod afterwards;
@@ -16,6 +17,7 @@ mod balancer;
 mod batch;
 mod call_offs;
 mod clients;
+#[cfg(feature = "slow")]
 mod departures;
 mod faults;
 mod fleet;
@@ -83,6 +85,7 @@ fn run_with(setup: Setup) -> Outcome {
     Outcome::report(&world, &result)
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -37,6 +37,7 @@ fn a_fleet_with_few_keys_keeps_the_last_change_to_each_entry() {
     batch::check(0..6, |seed| run(seed, Scale::Small));
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -60,6 +60,7 @@ fn the_ring_knows_who_is_alive() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -130,6 +130,7 @@ fn three_instances_keep_their_rows_through_overlapping_changes() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use annulus_core::test_support::seeds::{repetitions, replayed};
 

@@ -352,6 +352,7 @@ fn run(seed: u64) -> Outcome {
     Outcome { passed: true, ..Outcome::default() }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     #[test]
     fn a_node_trusts_only_what_it_knows() {

@@ -1,5 +1,5 @@
 //! A bounded history of recent changes, for the overview page.
-#![cfg_attr(not(feature = "http"), allow(dead_code, reason = "only the pages read the history"))]
+#![cfg_attr(not(feature = "pages"), allow(dead_code, reason = "only the pages read the history"))]
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

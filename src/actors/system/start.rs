@@ -23,6 +23,7 @@ use super::migration_setup::{gated_ring, start_guide, start_mirror};
 use super::no_seeds;
 use super::partition_rings::{register_partition_rings, start_partition_ring};
 use super::rings::{joined_rings, register_rings, start_ring};
+#[cfg(feature = "sharding")]
 use super::sharding_setup;
 use super::spawner::Spawner;
 use super::stores::{StoreSetup, open_custom_store, open_non_gossip_store};

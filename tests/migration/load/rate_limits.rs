@@ -31,6 +31,7 @@ fn only_a_lasting_overload_is_reported_as_a_lost_store() {
     fleet.cluster.until("the problem ends", || !is_reported());
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -160,6 +160,7 @@ async fn a_backend_without_an_atomic_delete_still_conforms() {
     check_backend(WithoutDeleteIf(store.clone()), WithoutDeleteIf(store)).await.unwrap();
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

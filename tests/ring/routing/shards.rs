@@ -202,6 +202,7 @@ async fn actix_web_middleware_follows_shards_that_move() {
     tokio::join!(a.3.stop(false), b.3.stop(false));
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

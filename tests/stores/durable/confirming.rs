@@ -135,6 +135,7 @@ fn one_disk_that_confirmed_a_removal_applies_it_to_the_key_of_a_forgotten_member
     fleet.assert_entries(&["kept", "other"]);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

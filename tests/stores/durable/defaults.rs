@@ -207,6 +207,7 @@ fn assert_blocked(cluster: &Cluster, stage: Stage, consequence: &str) {
     assert!(cluster.nodes().all(|node| node.stage() < Some(stage)));
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -202,6 +202,7 @@ fn a_disk_that_stays_full_is_tried_less_and_less_often() {
     assert!((5..20).contains(&fleet.device.refused_writes()), "{}", fleet.device.refused_writes());
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

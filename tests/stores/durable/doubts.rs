@@ -137,6 +137,7 @@ fn the_time_of_a_complete_export_reaches_all_nodes_and_outlasts_them() {
     assert_eq!(metric(&fleet, "annulus_values_file_bytes"), fs::metadata(fleet.file(1)).unwrap().len() as f64);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

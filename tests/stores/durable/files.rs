@@ -149,6 +149,7 @@ fn an_older_copy_that_is_written_into_the_open_file_is_set_aside() {
     fleet.assert_entries(&["kept"]);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -44,6 +44,7 @@ fn every_write_to_a_leaving_node_is_offloaded_or_refused() {
     }
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

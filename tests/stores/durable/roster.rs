@@ -176,6 +176,7 @@ fn streams_of_a_visit(nodes: usize) -> f64 {
     streams
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -127,6 +127,7 @@ fn the_only_disk_catches_up_from_a_member_that_ran_on_without_it() {
     fleet.assert_entries(&["kept", "removed", "deleted", &large_entry()]);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -31,6 +31,7 @@ fn all_nodes_flip_by_file_although_the_old_store_has_died() -> Result<()> {
     flip_out_of_failed_store("memberlist", Method::File, Hindrance::OldStoreDies)
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

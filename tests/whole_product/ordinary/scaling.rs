@@ -53,6 +53,7 @@ fn spot_machines_are_killed_one_after_the_other() {
     assert!(play(Pods::start(0, Disks::All), &operations).passed);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -25,6 +25,7 @@ fn a_link_that_is_cut_during_a_move_loses_no_state() {
     check(&[3, 4, 5], cut_during_move);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -34,6 +34,7 @@ fn shedding_ends_while_the_shard_is_idle() {
     assert_eq!(refused_in_burst(Duration::ZERO), 0);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use super::*;
 

@@ -124,6 +124,7 @@ fn a_join_and_a_refill_copy_each_row_once() {
     measure(&fleet, || fleet.restart(INSTANCE)).check("a refill", 1.2);
 }
 
+#[cfg(feature = "slow")]
 mod slow {
     use std::cell::Cell;
     use std::rc::Rc;
