@@ -34,6 +34,10 @@ use crate::kv::{Codec, LwwMap, RecordCodec};
 /// The maximum number of shards in a table. At this size, the lease table still fits in one Consul value.
 pub const MAX_SHARDS: u32 = 16_384;
 
+/// The most shards that a balanced table may have. At this size, all claims with three copies of a plan take under half
+/// of a Consul value.
+pub const MAX_BALANCED_SHARDS: u32 = 4096;
+
 /// The id of the codec for a [`Board`].
 pub const BOARD_CODEC: &str = "annulus.shards";
 

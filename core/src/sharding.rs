@@ -30,7 +30,7 @@ mod status;
 mod table;
 pub mod transfer;
 
-pub use self::balance::{BALANCE_ROUND, LoadShares, MAX_BALANCED_SHARDS};
+pub use self::balance::{BALANCE_ROUND, LoadShares};
 pub use self::lease_status::LeaseStatus;
 pub use self::leases::{LeaseOrder, Operation, Request, Response, Side};
 pub use self::machine::{Admission, Backlog, Endpoint, Sample, StuckPolicy};

@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::claims::MAX_SHARDS;
-use annulus_core::sharding::{BALANCE_ROUND, Config, Input, MAX_BALANCED_SHARDS, Peer, StuckPolicy};
+use annulus_core::claims::{MAX_BALANCED_SHARDS, MAX_SHARDS};
+use annulus_core::sharding::{BALANCE_ROUND, Config, Input, Peer, StuckPolicy};
 use rand::RngExt as _;
 use tokio::sync::mpsc;
 

@@ -72,7 +72,7 @@ async fn exchange(stream: &mut TcpStream, frame: Frame<'_>) -> Option<MessageErr
 
 /// Returns the number by which a greeting names an instance.
 pub(super) fn released_digest(node: &Node, id: &str) -> u64 {
-    let entry = node.ring(RING).unwrap().snapshot().instance(id).cloned().unwrap();
+    let entry = node.ring(RING).unwrap().snapshot().desc().instances.get(id).cloned().unwrap();
     let key = format!("{}{}", node.config().kv.prefix, node.config().rings[0].key);
     let mut hashed = Vec::new();
     for text in [key.as_str(), id] {

@@ -39,7 +39,7 @@ fn module_name(line: &str) -> Option<&str> {
 
 /// Returns the part of a module with this condition, or `None` if only tests compile it.
 fn part_behind(gate: &str, parent: &str) -> Option<String> {
-    match gate.split('"').nth(1) {
+    match gate.split_once("feature = \"").and_then(|(_, rest)| rest.split('"').next()) {
         Some("test-support") => None,
         Some(feature) if !gate.starts_with("not(") => Some(format!("feature {feature}")),
         None if gate.contains("test") => None,

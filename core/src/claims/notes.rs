@@ -325,8 +325,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::claims::MAX_SHARDS;
-    use crate::sharding::MAX_BALANCED_SHARDS;
+    use crate::claims::{MAX_BALANCED_SHARDS, MAX_SHARDS};
 
     #[track_caller]
     fn assert_numbers(numbers: &[u32], set: impl FnOnce(&mut Notes)) {

@@ -22,10 +22,6 @@ pub use self::shares::LoadShares;
 /// The interval between two decisions of the planner. The other times of balancing are multiples of it.
 pub const BALANCE_ROUND: Duration = Duration::from_secs(60);
 
-/// The most shards that a balanced table may have. At this size, all claims with three copies of a plan take under half
-/// of a Consul value.
-pub const MAX_BALANCED_SHARDS: u32 = 4096;
-
 /// The mean load per minute that the instances need. Below it, chance alone would cause moves.
 pub(super) const MIN_LOAD: u64 = 600;
 

@@ -198,6 +198,6 @@ fn facts(node: &Node, root: &str) -> Markup {
 }
 
 #[cfg(not(feature = "sharding"))]
-fn shard_tables(_: &crate::Node, _: &str) -> Markup {
+fn shard_tables(_: &Node, _: &str) -> Markup {
     Markup::default()
 }

@@ -6,8 +6,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::claims::Load;
 use crate::claims::plan::Plan;
+use crate::claims::{Load, MAX_BALANCED_SHARDS};
 use crate::sharding::Peer;
 use crate::test_support::seeds::{repetitions, seeds};
 

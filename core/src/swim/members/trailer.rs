@@ -389,10 +389,10 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_application_metadata_leaves_four_bytes_beside_the_required_entries() {
+    fn the_longest_application_metadata_leaves_six_bytes_beside_the_required_entries() {
         let meta = all_required().around(&Bytes::from_static(&[7; MAX_APPLICATION_META]));
         assert_eq!(Trailer::of(&meta), Some(all_required()));
-        assert_eq!(MAX_META - meta.len(), 4);
+        assert_eq!(MAX_META - meta.len(), 6);
     }
 
     #[test]

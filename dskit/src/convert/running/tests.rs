@@ -8,7 +8,7 @@ fn keys(config: &RunningConfig) -> Vec<&str> {
 
 #[test]
 fn pruning_does_not_change_the_result_for_any_target_of_cortex() {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/cortex/config.yaml");
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/data/cortex/config.yaml");
     let recorded = std::fs::read_to_string(file).unwrap().replace("sharding_enabled: false", "sharding_enabled: true");
     assert!(prune::relevant_lines(&recorded).len() * 5 < recorded.len());
     for target in ["all", "ingester", "querier", "compactor", "query-frontend"] {
@@ -64,7 +64,7 @@ fn rings_of_other_targets_are_kept_for_the_clients_in_the_metrics() {
 }
 
 fn recorded(name: &str) -> String {
-    std::fs::read_to_string(format!("{}/tests/data/{name}.config.yaml", env!("CARGO_MANIFEST_DIR"))).unwrap()
+    std::fs::read_to_string(format!("{}/../tests/data/{name}.config.yaml", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
 #[test]
