@@ -125,7 +125,7 @@
 //! | `pages` | yes | the status pages of that module |
 //! | `sharding` | yes | the `sharding` module, which `messages` and `routing` also enable |
 //! | `https` | no | TLS for that server, and for its requests to other nodes |
-//! | `axum`, `actix-web` | no | mounting the pages and API in your own server |
+//! | `axum`, `actix-web` | no | mounting the pages and API in your own server; they enable `pages` |
 //! | `messages` | no | `ask` and `tell` by key between nodes, state that moves with its shard, and the modules `instances` and `rows` |
 //! | `routing` | no | the `routing` module: middleware that forwards each request to an owner of its key |
 //! | `routing-tls` | no | TLS for forwarded requests |

@@ -91,10 +91,9 @@ pub use self::model::problem::{MigrationFault, MigrationProblem};
 pub use self::model::progress::Progress;
 pub use self::model::queued::Queued;
 pub use self::model::record::{Record, RecordUpdate};
-pub use self::model::status::millis;
-pub use self::model::status::summarize_names;
 pub use self::model::status::{
     BackfillStatus, Gate, GateState, LargeValue, MigrationStatus, ParitySummary, PendingFlip, RestoreStatus, Rollback,
+    millis, summarize_names,
 };
 pub use self::model::table_key::{TableKey, TablePart};
 pub use self::model::view::{Phase, View};

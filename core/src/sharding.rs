@@ -1,8 +1,8 @@
 //! Assigns a fixed number of shards to the instances of a ring, and moves them in order.
 //!
-//! Every participating node publishes a [claim](crate::claims) on a shared board: its weight, the shards that it runs, and a
-//! digest of the participants that it considers live. [`place`] turns the live participants into a target for each
-//! shard. A node starts a shard only when all live participants have published the same digest and none claims the
+//! Every participating node publishes a [claim](crate::claims) on a shared board: its weight, the shards that it runs,
+//! and a digest of the participants that it considers live. [`place`] turns the live participants into a target for
+//! each shard. A node starts a shard only when all live participants have published the same digest and none claims the
 //! shard. With leases, a compare-and-swap on a linearizable store grants the shard instead.
 //!
 //! | Module | Decides |

@@ -1,9 +1,9 @@
 //! Places shards by load.
 //!
 //! Each owner measures its shards' loads in a [`Window`], and reports them in its claim. The first live participant
-//! runs the [`Planner`], and publishes a [`Plan`](crate::claims::plan::Plan) when a node carries too much. Every node computes the targets from
-//! the plan and the [`Fleet`]. The plan's hash is part of the view's digest, so a view still has one target for each
-//! shard. Either side of a move can call it off, by publishing the next plan.
+//! runs the [`Planner`], and publishes a [`Plan`](crate::claims::plan::Plan) when a node carries too much. Every node
+//! computes the targets from the plan and the [`Fleet`]. The plan's hash is part of the view's digest, so a view still
+//! has one target for each shard. Either side of a move can call it off, by publishing the next plan.
 
 mod fleet;
 mod layout;

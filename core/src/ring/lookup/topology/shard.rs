@@ -187,7 +187,7 @@ impl<'a> ShardRing<'a> {
         // Give up after one token for each member, because comparing all members would then be faster.
         for (token, owner) in claims.after(key).take(self.members.len()) {
             if !self.contains(owner) {
-                // The winner of a contested token is outside the shard, so a member with the same token may own it here.
+                // The winner of a contested token is outside the shard, so a member that also claims it may own it.
                 if claims.is_contested(token) {
                     return None;
                 }
