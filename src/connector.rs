@@ -63,6 +63,12 @@ pub struct Connector {
     unix_socket: Option<PathBuf>,
 }
 
+impl Default for Connector {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Connector {
     /// Returns a connector for plain TCP, with Nagle's algorithm disabled.
     pub fn new() -> Self {

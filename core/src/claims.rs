@@ -4,7 +4,7 @@
 //! other nodes, and must not retire a store that has leases.
 //!
 //! Do not add fields to [`Claim`]. A node drops unknown fields when it relays a claim, so during an upgrade its board
-//! would never equal those of upgraded nodes. Add them to [`Notes`] instead.
+//! would never equal those of upgraded nodes. Add them to `Notes` instead.
 
 // Only `sharding` reads most fields.
 #![cfg_attr(not(feature = "sharding"), allow(dead_code, unused_imports))]

@@ -41,12 +41,12 @@ fn cut(text: &str, end: usize) -> String {
     }
 }
 
-/// Like [`value`], for a list.
+/// Like `value`, for a list.
 pub fn values(texts: &[String]) -> Vec<String> {
     texts.iter().map(|text| value(text)).collect()
 }
 
-/// Serializes the result of [`value`].
+/// Serializes the result of `value`.
 pub(super) fn serialize_value<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&value(text))
 }
