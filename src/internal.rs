@@ -27,7 +27,7 @@ pub use crate::stores::consul::store::{ConsulStore, VALUE_LIMIT};
 pub use crate::stores::etcd::store::{EtcdStore, REQUEST_LIMIT};
 #[cfg(feature = "_tls")]
 pub use crate::tls::provider::crypto_provider;
-#[cfg(all(feature = "_client", feature = "_tls"))]
+#[cfg(feature = "_tls")]
 pub use crate::tls::{Authorities, OwnCertificate};
 
 /// The parts of the configuration's loader that also read the files of other programs.

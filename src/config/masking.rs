@@ -41,7 +41,7 @@ fn cut(text: &str, end: usize) -> String {
     }
 }
 
-/// Like `value`, for a list.
+/// Masks the secrets in each item of a list.
 pub fn values(texts: &[String]) -> Vec<String> {
     texts.iter().map(|text| value(text)).collect()
 }
