@@ -26,6 +26,13 @@ use super::state::{ApiShared, FleetCache};
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::node::{Node, Severity};
 
+const UNKNOWN_PATH: &str = if cfg!(feature = "pages") {
+    "unknown path; `GET /` lists all routes"
+} else {
+    "unknown path. This program has no pages, because it was built without the Cargo feature `pages` of annulus. The \
+     JSON API is under /api/v1"
+};
+
 /// Maximum size of a request body in bytes (16 MiB), which is also the largest value that gossip accepts.
 pub const MAX_BODY: usize = 16 << 20;
 
@@ -128,7 +135,7 @@ impl Api {
         B: hyper::body::Body,
         B::Error: Into<Box<dyn Error + Send + Sync>>,
     {
-        let nothing = || ApiError::not_found("unknown path; `GET /` lists all routes");
+        let nothing = || ApiError::not_found(UNKNOWN_PATH);
         let found = RouteMatch::at(path).ok_or_else(nothing)?;
         let handler = found.route.handler(&head.method)?;
         if !found.route.is_probe() {

@@ -23,6 +23,10 @@ pub(super) mod settings;
 pub(super) mod shards;
 #[cfg(not(feature = "messages"))]
 pub(super) mod without_rows;
+#[cfg(not(feature = "sharding"))]
+pub(super) mod without_shards;
 
 #[cfg(not(feature = "messages"))]
 pub(super) use self::without_rows as rows;
+#[cfg(not(feature = "sharding"))]
+pub(super) use self::without_shards as shards;

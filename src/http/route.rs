@@ -11,11 +11,9 @@ use futures_util::future::BoxFuture;
 
 use super::call::{Call, decode};
 use super::error::ApiError;
-#[cfg(feature = "sharding")]
-use super::handlers::shards;
 use super::handlers::{
     actors, backup, catch_up, events, explain, fleet, health, keys, kv, labels, members, messages, migration,
-    partitions, rings, rows,
+    partitions, rings, rows, shards,
 };
 use super::pages;
 use super::response::{Response, json};
@@ -143,17 +141,13 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/partition-rings/{name}/forget/{id*}" "remove an owner that will not come back" { POST partitions::forget }
     #[cfg(all(feature = "pages", feature = "sharding"))]
     "/shards" "shards page; JSON as /api/v1/shards" { GET pages::shards::show, POST pages::shards::submit }
-    #[cfg(feature = "sharding")]
     "/api/v1/shards" "shard tables, with each shard's owner, epoch and moves" { GET shards::list }
-    #[cfg(feature = "sharding")]
     "/api/v1/shards/drain" "move this node's shards to other instances (PUT), or accept shards again (DELETE)" {
         PUT shards::drain, DELETE shards::resume
     }
-    #[cfg(feature = "sharding")]
     "/api/v1/shards/balancing/pause" "pause placement by load on all instances (PUT), or resume it (DELETE)" {
         PUT shards::pause_balancing, DELETE shards::resume_balancing
     }
-    #[cfg(feature = "sharding")]
     "/api/v1/shards/leases" "move the leases to another store (PUT), or cancel the move (DELETE)" {
         PUT shards::move_leases, DELETE shards::cancel_lease_move
     }

@@ -21,7 +21,7 @@ const DEFAULT_LISTEN: &str = "http.listen=127.0.0.1:8080";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Validate a configuration and print all errors, warnings and steps for an upgrade.
+    /// Validate a configuration and print all errors and warnings.
     #[command(after_help = "Example:\n  annulus config check --config annulus.yaml")]
     Check(ConfigSource),
     /// Print the effective configuration with the origin of each value. Secrets are hidden.
