@@ -45,7 +45,7 @@ const MAX_DIALS: u32 = 8;
 /// The shortest wait for acks and confirmations. It grows to three round trips on a slow network.
 const MIN_ROUND: Duration = Duration::from_millis(100);
 
-/// Maximum number of rounds of requests, each to other helpers.
+/// Maximum number of rounds of requests without a confirmation, each to other helpers.
 const MAX_ROUNDS: u32 = 5;
 
 /// The number of members that each round asks for a confirmation.
@@ -77,6 +77,8 @@ enum Stage {
     Dialing(Option<ExchangeId>),
     /// The port has refused a connection.
     Confirming { is_confirmed: bool },
+    /// No helper has responded in any round. A busy one may still do so.
+    Unanswered,
     /// The member has been declared dead.
     Declared,
 }
@@ -85,7 +87,7 @@ impl Crashes {
     /// Starts a check of a member that has closed a watch, in place of any earlier one.
     pub(super) fn begin(&mut self, process: Process, shared: &mut Shared) {
         let Some(member) = find(&process, shared).filter(|member| member.is_live()) else { return };
-        self.checks.retain(|_, check| check.process.name != process.name);
+        self.checks.retain(|_, check| check.process.name != process.name && find(&check.process, shared).is_some());
         let seq_no = shared.effects.next_seq_no();
         if let Some(exchange) = shared.stream_ping(&member, seq_no, DIAL_TIMEOUT) {
             self.checks.insert(seq_no, Check { process, stage: Stage::Dialing(Some(exchange)), attempts: 1 });
@@ -114,14 +116,19 @@ impl Crashes {
         }
     }
 
-    /// Handles a helper's response.
-    pub(super) fn port_checked(&mut self, seq_no: u32, is_refused: bool) {
-        let Some(Check { stage: Stage::Confirming { is_confirmed }, .. }) = self.checks.get_mut(&seq_no) else {
-            return;
+    /// Handles a helper's response. A confirmation after the last round starts one more, for the pings.
+    pub(super) fn port_checked(&mut self, now: Instant, seq_no: u32, is_refused: bool, shared: &mut Shared) {
+        let was_unanswered = match self.checks.get(&seq_no).map(|check| &check.stage) {
+            Some(Stage::Confirming { .. }) => false,
+            Some(Stage::Unanswered) => true,
+            _ => return,
         };
-        *is_confirmed = is_refused;
-        if !is_refused {
-            self.checks.remove(&seq_no);
+        let Some(mut check) = self.checks.remove(&seq_no).filter(|_| is_refused) else { return };
+        check.stage = Stage::Confirming { is_confirmed: true };
+        if !was_unanswered {
+            self.checks.insert(seq_no, check);
+        } else if let Some(member) = find(&check.process, shared).filter(|member| member.is_live()) {
+            self.continue_check(now, seq_no, check, &member, shared);
         }
     }
 
@@ -170,13 +177,14 @@ impl Crashes {
         crashed.filter(|member| !member.is_live()).map(|member| member.name.clone()).collect()
     }
 
-    /// Makes the next attempt of the check's stage, or ends the check if the stage has none left.
+    /// Makes the next attempt of the check's stage, if the stage has any left.
     fn continue_check(&mut self, now: Instant, seq_no: u32, mut check: Check, member: &Member, shared: &mut Shared) {
         check.attempts += 1;
         match &mut check.stage {
             Stage::Dialing(dial) => *dial = shared.stream_ping(member, seq_no, DIAL_TIMEOUT),
-            Stage::Confirming { .. } if check.attempts <= MAX_ROUNDS => {
-                if !ask_helpers(member, seq_no, shared) {
+            Stage::Confirming { is_confirmed } if *is_confirmed || check.attempts <= MAX_ROUNDS => {
+                // A busy helper may be suspect by the time that its response arrives.
+                if !ask_helpers(member, seq_no, shared) && check.attempts == 1 {
                     return;
                 }
                 ping(&member.name, seq_no, shared);
@@ -187,7 +195,8 @@ impl Crashes {
                 ping(&member.name, seq_no, shared);
                 shared.effects.timers.schedule(now + shared.config.probe_interval, Timer::CrashCheck(seq_no));
             }
-            Stage::Confirming { .. } | Stage::Declared => return,
+            Stage::Confirming { .. } | Stage::Unanswered => check.stage = Stage::Unanswered,
+            Stage::Declared => return,
         }
         self.checks.insert(seq_no, check);
     }

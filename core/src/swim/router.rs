@@ -379,7 +379,9 @@ impl Swim {
             CrashMessage::CheckPort { seq_no, process } => {
                 self.confirmations.requested(&from, seq_no, &process, &mut self.shared);
             }
-            CrashMessage::PortChecked { seq_no, is_refused } => self.crashes.port_checked(seq_no, is_refused),
+            CrashMessage::PortChecked { seq_no, is_refused } => {
+                self.crashes.port_checked(now, seq_no, is_refused, &mut self.shared);
+            }
             CrashMessage::Crashed(process) => self.on_crash(now, process),
         }
     }

@@ -107,6 +107,19 @@ fn lost_packets_only_delay_the_verdict() {
 }
 
 #[test]
+fn a_confirmation_after_the_last_round_still_counts() {
+    for seed in seeds(SEEDS) {
+        let mut net = fleet(seed, 3, 3);
+        // The only helper is busy, and starts no check of its own.
+        net.watches.retain(|(watcher, _), _| *watcher != 2);
+        net.nodes[2].stalled_until = net.now.mono + Duration::from_millis(700);
+        net.kill(1, Duration::ZERO);
+        // A probe of the helper can lengthen the last round to three times that pause.
+        net.until(secs(3), "the verdict", |net| is_dead(net, 1));
+    }
+}
+
+#[test]
 fn a_member_that_crashes_with_its_watchers_is_found_by_a_suspicion() {
     for seed in seeds(SEEDS) {
         let mut net = fleet(seed, 10, 10);
