@@ -55,9 +55,13 @@ pub(super) fn writes(count: u32) -> Result<()> {
     // Only keys that reached the peer's disk survive this.
     cluster.kill(0);
     cluster.kill(1);
+    std::fs::remove_dir_all(disks.path().join("0"))?;
+    cluster.restart(0);
     cluster.restart(1);
     cluster.advance(SETTLING);
-    cluster.run(cluster.node(1).skip_catch_up());
+    for node in cluster.nodes() {
+        cluster.run(node.skip_catch_up());
+    }
     check_keys(&cluster, count)
 }
 
