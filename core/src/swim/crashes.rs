@@ -183,7 +183,8 @@ impl Crashes {
         match &mut check.stage {
             Stage::Dialing(dial) => *dial = shared.stream_ping(member, seq_no, DIAL_TIMEOUT),
             Stage::Confirming { is_confirmed } if *is_confirmed || check.attempts <= MAX_ROUNDS => {
-                // A busy helper may be suspect by the time that its response arrives.
+                // The first round needs a helper. Later rounds go on without one, because a busy helper may become
+                // suspect before its response arrives.
                 if !ask_helpers(member, seq_no, shared) && check.attempts == 1 {
                     return;
                 }
