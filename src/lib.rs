@@ -127,6 +127,7 @@
 //! | `https` | no | TLS for that server, and for its requests to other nodes |
 //! | `axum`, `actix-web` | no | mounting the pages and API in your own server; they enable `pages` |
 //! | `messages` | no | `ask` and `tell` by key between nodes, state that moves with its shard, and the modules `instances` and `rows` |
+//! | `row-store` | no | `rows::DiskStore`, which keeps replicated rows in a directory; it enables `messages` |
 //! | `routing` | no | the `routing` module: middleware that forwards each request to an owner of its key |
 //! | `routing-tls` | no | TLS for forwarded requests |
 //! | `testing` | no | the `testing` module: clusters in virtual time for your own tests |

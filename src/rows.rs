@@ -1,11 +1,11 @@
-//! Replicated rows: your service supplies the storage of one instance, and Annulus keeps each row on several.
+//! Replicated rows: your service supplies a type and a directory, and Annulus keeps each row on several instances.
 //!
-//! Requires the feature `messages`. Implement [`Row`] for your data and [`RowStore`] for your storage. Annulus then
-//! routes writes and reads, moves rows when instances join or leave, refills empty disks and repairs missed writes.
-//! `docs/replication.md` in the repository is the guide, and `examples/ingester` has a store on a file.
+//! Requires the feature `row-store`, or only `messages` if you implement [`RowStore`] on your own database. Implement
+//! [`Row`] for your data. Annulus then routes writes and reads, moves rows when instances join or leave, refills empty
+//! disks and repairs missed writes. `docs/replication.md` in the repository is the guide.
 //!
 //! ```no_run
-//! use annulus::rows::{Replicated, Row, RowKey, RowStore};
+//! use annulus::rows::{DiskStore, Replicated, Row, RowKey};
 //! use annulus::{Config, Node};
 //! use serde::{Deserialize, Serialize};
 //!
@@ -28,10 +28,11 @@
 //!     }
 //! }
 //!
-//! # async fn example(config: Config, disk: impl RowStore<Row = Profile>) -> Result<(), Box<dyn std::error::Error>> {
+//! # async fn example(config: Config) -> Result<(), Box<dyn std::error::Error>> {
 //! let node = Node::builder(config).replicated_rows("users", "profiles").start().await?;
 //! let ring = node.ring("users").expect("the ring is configured");
-//! let profiles = Replicated::builder(&ring, "profiles").start(disk).await?;
+//! let store = DiskStore::open("/var/lib/users/profiles")?;
+//! let profiles = Replicated::builder(&ring, "profiles").start(store).await?;
 //!
 //! let shop = profiles.tenant("shop");
 //! shop.put(&[Profile { name: "alice".into(), version: 1, email: "alice@example.com".into() }]).await?;
@@ -65,14 +66,19 @@
 //!
 //! - There are no transactions. A failed put may have stored any of its rows, and two reads that overlap a write can
 //!   disagree. A scan is not a snapshot.
-//! - A written row has at most 1 MiB as CBOR, and may grow to 4 MiB by merging. A key and a tenant's name each have at
-//!   most 1,024 bytes.
+//! - A written row has at most 1 MiB as CBOR. The included store refuses a put that would merge it to more than 4 MiB.
+//!   A key and a tenant's name each have at most 1,024 bytes.
 //! - No guarantee covers a row after its [expiry](Row::expires_at).
-//! - A record that is restored from a backup, or cloned to another disk, voids the guarantees. Restore only the rows.
+//! - A record that is restored from a backup, or cloned to another disk, voids the guarantees. Restore only the rows, as
+//!   `DiskStore::open_restored` does.
 //! - The ring's own lookups run ahead of the layout, so they do not show which instances have a row.
 //! - In gossip, a node without a record is not ready until it has reached a seed, whatever `ready_without_seeds` is.
 //!   The exception is a node whose only seed is itself, or that has none. It cannot tell its fleet from a new one until
 //!   a peer contacts it, so give every instance the same seeds.
+
+mod group_scan;
+#[cfg(any(feature = "row-store", feature = "testing"))]
+pub(crate) mod store;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -83,10 +89,14 @@ pub use annulus_core::rows::model::error::{RowsError, RowsErrorKind};
 pub use annulus_core::rows::model::row::{Row, RowKey, RowStore, ScannedRow, UnreadableRow};
 pub use annulus_core::rows_status::ShardSizes;
 pub use annulus_core::rows_status::{RowsChange, RowsHealth, RowsMember, RowsStatus};
+use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt as _};
 use tokio_util::sync::DropGuard;
 use tracing::Span;
 
+pub use self::group_scan::GroupScan;
+#[cfg(any(feature = "row-store", feature = "testing"))]
+pub use self::store::DiskStore;
 use crate::actors::instances::rows_request::RowsRequest;
 use crate::actors::rows::RowSet;
 use crate::actors::rows::requests::{Measured, RowsOperation};
@@ -137,6 +147,26 @@ impl<R: Row> Replicated<R> {
         Tenant { rows: self.clone(), name: name.as_ref().into() }
     }
 
+    /// Returns the names of all tenants that have rows, in the order of their bytes. An error ends the stream.
+    ///
+    /// The list can include tenants whose rows have expired.
+    pub fn tenants(&self) -> impl Stream<Item = Result<String, RowsError>> + Send + Unpin + use<R> {
+        self.stream(Measured::begin(&self.set, RowsOperation::Scan, ""), self.set.rows.tenants(self.timeout))
+    }
+
+    /// Measures a scan, and keeps a gateway running until it ends.
+    fn stream<T: Send + 'static>(
+        &self,
+        request: Measured,
+        items: BoxStream<'static, Result<T, RowsError>>,
+    ) -> BoxStream<'static, Result<T, RowsError>> {
+        let gateway = self._gateway.clone();
+        let items = request.stream(items).inspect(move |_| {
+            let _keeps_running = &gateway;
+        });
+        items.boxed()
+    }
+
     /// Founds the first layout from the ring's instances, and waits until it serves requests. Does nothing if a layout
     /// exists. The command is `annulus rows found`.
     ///
@@ -145,7 +175,8 @@ impl<R: Row> Replicated<R> {
     /// on loopback or in a test cluster found the layout by themselves.
     ///
     /// # Errors
-    /// Returns [`RowsError`] if an instance does not respond, or the ring has fewer domains than replicas.
+    /// Returns [`RowsError`] if an instance does not respond, or the ring has fewer domains than replicas. Also fails
+    /// if a layout exists whose members are missing in several domains.
     pub async fn found(&self, shard_sizes: ShardSizes) -> Result<(), RowsError> {
         self.set.rows.found(shard_sizes).await
     }
@@ -154,6 +185,7 @@ impl<R: Row> Replicated<R> {
     ///
     /// # Errors
     /// Returns [`RowsError`] if the layout has no quorum, or the change cannot finish. It may then still take effect.
+    /// Sizes that would take half of the record's 4 MiB are refused.
     pub async fn resize_shards(&self, change: impl Fn(&mut ShardSizes) + Send + Sync) -> Result<(), RowsError> {
         self.set.rows.resize_shards(&change).await
     }
@@ -252,7 +284,7 @@ impl<R: Row> ReplicatedBuilder<R> {
     /// # Panics
     /// Panics if called outside an actix system or a [`tokio::task::LocalSet`].
     pub async fn start(self, store: impl RowStore<Row = R>) -> Result<Replicated<R>, InstanceActorError> {
-        let set = start_actor(self.actors, self.setup.into_loader(store)?).await?;
+        let set = start_actor(self.actors, self.setup.into_loader(store.into_any_store())?).await?;
         Ok(Replicated { set, _gateway: None, timeout: TIMEOUT, row: PhantomData })
     }
 
@@ -320,21 +352,16 @@ impl<R: Row> Tenant<R> {
     ///
     /// An error of the kind [`RowsErrorKind::BadRow`] stands for one row. Any other error ends the stream.
     pub fn scan(&self) -> impl Stream<Item = Result<R, RowsError>> + Send + Unpin + use<R> {
-        self.stream(None)
+        let rows = &self.rows;
+        rows.stream(self.measure(RowsOperation::Scan), rows.set.rows.scan(&self.name, None, rows.timeout))
     }
 
     /// Like [`scan`](Self::scan), but returns only the rows of a [group](RowKey::in_group), in the order of their
-    /// names.
-    pub fn scan_group(&self, group: &str) -> impl Stream<Item = Result<R, RowsError>> + Send + Unpin + use<R> {
-        self.stream(Some(group))
-    }
-
-    fn stream(&self, group: Option<&str>) -> impl Stream<Item = Result<R, RowsError>> + Send + Unpin + use<R> {
-        let rows = self.rows.clone();
-        let items = self.measure(RowsOperation::Scan).stream(rows.set.rows.scan(&self.name, group, rows.timeout));
-        items.inspect(move |_| {
-            let _keeps_gateway = &rows;
-        })
+    /// names. The methods of the result select a page.
+    pub fn scan_group(&self, group: &str) -> GroupScan<R> {
+        let Self { rows, name } = self.clone();
+        let request = self.measure(RowsOperation::Scan);
+        GroupScan::new(group, move |range| rows.stream(request, rows.set.rows.scan(&name, Some(range), rows.timeout)))
     }
 
     fn measure(&self, operation: RowsOperation) -> Measured {

@@ -82,6 +82,8 @@ pub use self::conformance::rows::check_row_store;
 pub use self::conformance::{ConformanceError, Violation, check_backend};
 #[cfg(feature = "durable")]
 use crate::env::device::Device;
+#[cfg(feature = "messages")]
+pub use crate::rows::store::volume::Volume;
 pub use crate::stores::memory::backend::MemoryBackend;
 
 /// The name of the ring that every node joins by default.

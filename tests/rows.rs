@@ -3,8 +3,11 @@
 mod faults;
 pub(crate) mod fleet;
 mod founding;
+mod full_disks;
+mod large_rows;
 mod leaving;
 mod losses;
+mod pages;
 mod requests;
 mod sockets;
 mod starting;

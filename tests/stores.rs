@@ -13,6 +13,7 @@ mod consul_names;
 mod consul_outage;
 mod consul_tls;
 mod contract;
+mod disk_store;
 mod durable;
 mod etcd;
 mod failover;

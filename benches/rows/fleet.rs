@@ -1,16 +1,15 @@
-//! Instances in child processes, each with the store of `examples/ingester`, and a gateway in this process.
+//! Instances in child processes, each with the included store, and a gateway in this process.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use annulus::config::{RingConfig, Secret};
-use annulus::rows::{Replicated, Row, RowKey, ShardSizes, Tenant};
+use annulus::rows::{DiskStore, Replicated, Row, RowKey, ShardSizes, Tenant};
 use annulus::{Config, Node};
 use annulus_testkit::PortLease;
 use annulus_testkit::measure::fleet::{Commands, FleetProcess, WAIT_TIMEOUT, node_config};
 use anyhow::{Context as _, Result};
-use ingester::store::Store;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tempfile::TempDir;
@@ -69,10 +68,10 @@ fn config(id: &str, seed: Option<&str>, is_instance: bool) -> Config {
 
 /// Runs an instance, and prints its gossip address. The command `named` waits until a layout names it, and `ready`
 /// until it has its rows. Both return the number of rows that it has copied.
-pub(crate) async fn serve(id: &str, file: &Path, seed: Option<&str>) -> Result<()> {
+pub(crate) async fn serve(id: &str, directory: &Path, seed: Option<&str>) -> Result<()> {
     let node = Node::builder(config(id, seed, true)).replicated_rows(RING, ROWS).start().await?;
     let ring = node.ring(RING).context("no ring")?;
-    let _pairs = Replicated::<Pair>::builder(&ring, ROWS).start(Store::open(file)?).await?;
+    let _pairs = Replicated::<Pair>::builder(&ring, ROWS).start(DiskStore::open(directory)?).await?;
     println!("{}", json!(node.gossip_addr()));
 
     // `Replicated::status` would query the other instances, and so add to their work.

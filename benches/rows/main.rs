@@ -54,8 +54,8 @@ struct Round {
 
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    if let ["instance", id, file, ref seed @ ..] = arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        return actix::System::new().block_on(fleet::serve(id, Path::new(file), seed.first().copied()));
+    if let ["instance", id, directory, ref seed @ ..] = arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        return actix::System::new().block_on(fleet::serve(id, Path::new(directory), seed.first().copied()));
     }
     let rounds = (0..ROUNDS).map(|_| round()).collect::<Result<Vec<_>>>()?;
     print_tables(&rounds)

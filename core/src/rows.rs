@@ -12,12 +12,14 @@
 //! | Folder | Contents |
 //! |---|---|
 //! | [`model`] | The application's traits, layouts, records and messages |
+//! | [`store`] | The logic of the included store, on any engine |
 //! | [`decisions`] | Pure functions and state machines: votes, the next step, readiness, leaving and the status |
 //! | [`procedures`] | The order of messages and of calls to the store, as `async` functions on a [`procedures::Host`] |
 
 pub mod decisions;
 pub mod model;
 pub mod procedures;
+pub mod store;
 #[cfg(test)]
 mod tests;
 

@@ -45,7 +45,7 @@ pub struct RowsStatus {
     pub summary: String,
     /// The number of steps that the fleet has decided.
     pub step: u64,
-    /// The change that is running.
+    /// The change that is running, or that cannot begin.
     pub change: Option<RowsChange>,
     /// The members of the installed layout, and then those that only the pending one has.
     pub members: Vec<RowsMember>,

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use self::host::NodeHost;
 use self::requests::RequestMetrics;
-use self::store::StoreOwner;
+use self::store::LentStore;
 use super::diagnostics::exit::ended;
 use super::protocol::Drill;
 
@@ -32,7 +32,7 @@ pub(crate) struct RowSet {
     pub(crate) requests: Arc<RequestMetrics>,
     host: Arc<NodeHost>,
     /// `None` on a gateway.
-    store: Option<Arc<StoreOwner>>,
+    store: Option<Arc<LentStore>>,
     /// The latest run of the actor.
     actor: Mutex<Option<Recipient<Drill>>>,
 }

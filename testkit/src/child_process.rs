@@ -51,9 +51,9 @@ pub fn with_mounts(mounts: &str, path: &Path) -> Option<Command> {
     };
     let works =
         |namespaces: &&str| command(namespaces).arg("true").output().is_ok_and(|output| output.status.success());
-    // Try with a user namespace (for ordinary users), then without one (for root). Containers often forbid one of the
-    // two.
-    ["-Urm", "-m"].into_iter().find(works).map(command)
+    // Ordinary users need a user namespace, in which root could use no loop device. Containers often forbid one of the
+    // two ways.
+    ["-m", "-Urm"].into_iter().find(works).map(command)
 }
 
 /// Finds libfaketime, which shifts a process's clock: `$ANNULUS_LIBFAKETIME`, or the download of `scripts/fetch-peers`.

@@ -3,6 +3,9 @@
 //! A [`MemoryDisk`] outlives the processes that use it: give a clone to each start of an instance. To empty a volume,
 //! give the next start a new one.
 
+#[cfg(feature = "virtual-time")]
+mod included;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,7 +17,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-/// A row whose highest version wins.
+/// A row whose highest version wins. Rows of the same version unite their parts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TestRow {
     pub name: String,
@@ -30,6 +33,8 @@ pub struct TestRow {
     pub labels: HashMap<String, u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expiry: Option<SystemTime>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub parts: BTreeMap<u8, String>,
 }
 
 impl TestRow {
@@ -62,6 +67,12 @@ impl TestRow {
         Self { expiry: Some(at), ..self }
     }
 
+    /// Adds a part of just under 1 MiB, so that five of them exceed 4 MiB.
+    pub fn with_part(mut self, number: u8) -> Self {
+        self.parts.insert(number, "x".repeat(1_000_000));
+        self
+    }
+
     /// Orders the rows of one version.
     fn content(&self) -> impl Ord {
         (self.is_deleted, self.expiry, &self.padding, BTreeMap::from_iter(&self.labels))
@@ -76,8 +87,13 @@ impl Row for TestRow {
         }
     }
 
-    fn merge(&mut self, other: Self) {
-        if other.version.cmp(&self.version).then_with(|| other.content().cmp(&self.content())).is_gt() {
+    fn merge(&mut self, mut other: Self) {
+        if other.version == self.version {
+            self.parts.append(&mut other.parts);
+            if other.content().cmp(&self.content()).is_gt() {
+                *self = Self { parts: std::mem::take(&mut self.parts), ..other };
+            }
+        } else if other.version > self.version {
             *self = other;
         }
     }
@@ -109,6 +125,12 @@ pub struct DiskCounts {
     pub removed: u64,
 }
 
+impl DiskCounts {
+    const fn total(self) -> u64 {
+        self.merged + self.scanned + self.removed
+    }
+}
+
 /// A [`RowStore`] in memory. Clones share their contents. The default has no latency.
 #[derive(Clone, Default)]
 pub struct MemoryDisk(Arc<Shared>);
@@ -126,6 +148,10 @@ struct Contents {
     record: Option<Vec<u8>>,
     state: DiskState,
     latency: Option<Latency>,
+    time_per_row: Duration,
+    /// The volume of the included store, whose contents the fields above then mirror.
+    #[cfg(feature = "virtual-time")]
+    volume: Option<annulus::testing::Volume>,
     counts: DiskCounts,
 }
 
@@ -151,6 +177,11 @@ impl MemoryDisk {
         self.lock().latency = (!longest.is_zero()).then(|| Latency { longest, rng: StdRng::seed_from_u64(seed) });
     }
 
+    /// Makes each later call also take this long for each row that it reads or writes.
+    pub fn set_time_per_row(&self, time: Duration) {
+        self.lock().time_per_row = time;
+    }
+
     pub fn set_state(&self, state: DiskState) {
         self.lock().state = state;
         self.0.state_changed.notify_waiters();
@@ -163,6 +194,9 @@ impl MemoryDisk {
 
     /// Merges rows at once, without counting them.
     pub fn insert(&self, tenant: &str, rows: impl IntoIterator<Item = TestRow>) {
+        let rows = Vec::from_iter(rows);
+        #[cfg(feature = "virtual-time")]
+        self.insert_into_volume(tenant, &rows);
         self.lock().merge(tenant, rows);
     }
 
@@ -219,11 +253,18 @@ impl MemoryDisk {
         if let Some(pause) = before {
             tokio::time::sleep(pause).await;
         }
-        let result = match self.state_after_hang().await {
+        let state = self.state_after_hang().await;
+        let rows_before = self.counts().total();
+        let result = match state {
             DiskState::Failing => Err("input/output error"),
             DiskState::Full if access == Access::Write => Err("no space left on device"),
             _ => Ok(work(&mut self.lock())),
         };
+        let rows = self.counts().total() - rows_before;
+        let busy = self.lock().time_per_row * rows as u32;
+        if !busy.is_zero() {
+            tokio::time::sleep(busy).await;
+        }
         if let Some(pause) = after {
             tokio::time::sleep(pause).await;
         }

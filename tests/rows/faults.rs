@@ -3,7 +3,7 @@
 use annulus::Fault;
 use annulus::config::ReadyWithoutSeeds;
 use annulus::rows::RowsErrorKind::{BadRow, Unavailable};
-use annulus::rows::{RowKey, RowsHealth};
+use annulus::rows::{RowKey, RowsHealth, ShardSizes};
 use annulus::testing::{Cluster, RING};
 use annulus_testkit::rows::{DiskState, MemoryDisk, TestRow};
 
@@ -34,6 +34,8 @@ fn two_faulty_disks_fail_a_request_with_their_cause_or_at_its_deadline() {
     set_state(DiskState::Full);
     assert_fails(fleet.put(0, &[TestRow::new("alice", 1)]), Unavailable, "no space left on device");
     assert_eq!(fleet.get(0, "row-0"), Ok(Some(TestRow::new("row-0", 1))));
+    let summary = fleet.wait_for(0, |status| status.health == RowsHealth::Failing).summary;
+    assert!(summary.contains("keep their disks") && !summary.contains("accept-loss"), "{summary}");
 
     set_state(DiskState::Hanging);
     let shop = fleet.rows(0).with_timeout(2 * SECOND).tenant(TENANT);
@@ -56,6 +58,7 @@ fn a_row_that_two_replicas_cannot_read_fails_alone_until_it_is_written_again() {
     let fleet = Fleet::filled(central(3));
     assert!([1, 2].into_iter().all(|number| fleet.disk(number).corrupt(TENANT, &RowKey::new("row-7"))));
     assert_fails(fleet.get(0, "row-7"), BadRow, "its checksum is wrong");
+    assert!(!fleet.get(0, "row-7").unwrap_err().is_invalid_request());
     let scanned = fleet.scan(0);
     assert_eq!((scanned.len(), scanned.iter().flatten().count()), (40, 39));
     assert_contains(fleet.wait_for(0, |status| status.health == RowsHealth::Degraded).summary, "row-7");
@@ -81,6 +84,31 @@ fn the_actor_restarts_with_its_state_and_fails_no_request() {
     fleet.settle();
     assert_eq!(fleet.status(0).members, before);
     assert!(fleet.cluster.node(0).drill(&format!("rows/{RING}/other"), Fault::Stop).is_err());
+}
+
+#[test]
+fn a_fleet_of_slow_stores_grows_and_never_looks_hung() {
+    let slow = || {
+        let disk = MemoryDisk::new();
+        disk.set_time_per_row(15 * SECOND / 1000);
+        disk
+    };
+    let rows = TestRow::many(900);
+    let disks = [(); 3].map(|()| slow());
+    disks.iter().for_each(|disk| disk.insert(TENANT, rows.clone()));
+    let mut fleet = Fleet::on_disks(central(3), disks);
+    fleet.cluster.run(fleet.rows(0).found(ShardSizes::default())).unwrap();
+
+    fleet.add(slow());
+    while (0..4).map(|number| fleet.disk(number).row_count()).sum::<usize>() != 3 * rows.len()
+        || fleet.cluster.node(3).ready().is_err()
+    {
+        let status = fleet.status(0);
+        assert!(!format!("{status:?}").contains("has not returned"), "{status:?}");
+        assert!(fleet.cluster.elapsed() < 900 * SECOND, "{status:?}");
+        fleet.cluster.advance(3 * SECOND);
+    }
+    assert!(rows.iter().all(|row| fleet.copies(row) == 3));
 }
 
 #[test]

@@ -74,6 +74,11 @@ pub(crate) fn assert_fails<T: Debug>(result: Result<T, RowsError>, kind: RowsErr
     assert_contains(error, part);
 }
 
+/// Returns disks with the included store.
+pub(crate) fn included(count: usize) -> impl Iterator<Item = MemoryDisk> {
+    std::iter::repeat_with(MemoryDisk::included).take(count)
+}
+
 pub(crate) fn sorted(mut rows: Vec<TestRow>) -> Vec<TestRow> {
     rows.sort_by_key(TestRow::key);
     rows
@@ -82,7 +87,13 @@ pub(crate) fn sorted(mut rows: Vec<TestRow>) -> Vec<TestRow> {
 impl Fleet {
     /// Starts the nodes. Those that join the ring have a disk, and the others are gateways.
     pub(crate) fn start(builder: ClusterBuilder) -> Self {
-        let slots: Rc<RefCell<BTreeMap<usize, Slot>>> = Rc::default();
+        Self::on_disks(builder, [])
+    }
+
+    /// Like [`Fleet::start`], and gives the first nodes these disks.
+    pub(crate) fn on_disks(builder: ClusterBuilder, disks: impl IntoIterator<Item = MemoryDisk>) -> Self {
+        let slots = disks.into_iter().map(|disk| Slot { disk, ..Slot::default() });
+        let slots = Rc::new(RefCell::new(BTreeMap::from_iter(slots.enumerate())));
         let configured = slots.clone();
         let built = slots.clone();
         let served = slots.clone();
@@ -105,7 +116,7 @@ impl Fleet {
                 let disk = slots.borrow().get(&number).filter(|slot| slot.is_instance).map(|slot| slot.disk.clone());
                 let builder = Replicated::builder(&node.ring(RING).unwrap(), NAME);
                 let start = match disk {
-                    Some(disk) => builder.start(disk).await,
+                    Some(disk) => disk.start(builder).await,
                     None => builder.start_gateway(),
                 };
                 slots.borrow_mut().entry(number).or_default().start = Some(start);
@@ -157,6 +168,13 @@ impl Fleet {
         self.cluster.kill(number);
         self.attach(number, disk);
         self.cluster.restart(number);
+    }
+
+    /// Starts another node on this disk.
+    pub(crate) fn add(&mut self, disk: MemoryDisk) {
+        let number = self.slots.borrow().len();
+        self.attach(number, disk);
+        self.cluster.add();
     }
 
     pub(crate) fn put(&self, number: usize, rows: &[TestRow]) -> Result<(), RowsError> {

@@ -3,7 +3,7 @@
 use annulus::rows::RowsErrorKind::{Unavailable, Unfounded};
 use annulus::rows::{RowsError, RowsHealth, ShardSizes};
 use annulus::testing::{Cluster, RING};
-use annulus_testkit::rows::TestRow;
+use annulus_testkit::rows::{MemoryDisk, TestRow};
 
 use super::fleet::{
     Fleet, NAME, SECOND, TENANT, assert_contains, assert_fails, both_stores, central, in_production, with_gateway,
@@ -50,6 +50,15 @@ fn a_new_fleet_in_development_is_ready_node_by_node_and_founds_itself_with_the_t
         fleet.put(0, &Fleet::data()).unwrap();
         fleet.wait_for_copies(&Fleet::data());
     }
+}
+
+#[test]
+fn a_fleet_in_development_does_not_found_itself_if_any_disk_has_rows() {
+    let disks = [(); 3].map(|()| MemoryDisk::new());
+    disks[2].insert(TENANT, Fleet::data());
+    let fleet = Fleet::on_disks(central(3), disks);
+    fleet.cluster.advance(30 * SECOND);
+    assert_eq!(fleet.status(0).health, RowsHealth::Unfounded);
 }
 
 #[test]

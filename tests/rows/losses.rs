@@ -43,7 +43,8 @@ fn the_loss_of_all_disks_can_be_accepted_while_a_node_remembers_the_layout() {
     fleet.put(3, &Fleet::data()).unwrap();
     let ids = disk_ids(&fleet);
     lose_disks(&mut fleet, &[0, 1, 2]);
-    assert_fails(fleet.get(3, "row-0"), Unavailable, "node-0");
+    assert_fails(fleet.get(3, "row-0"), Unavailable, "it has another disk");
+    assert_fails(fleet.cluster.run(fleet.rows(0).found(ShardSizes::default())), Unavailable, "rows accept-loss");
 
     accept_loss(&fleet, 3, &ids).unwrap();
     assert_eq!(fleet.all(3), []);

@@ -1,16 +1,20 @@
 //! Puts, gets and scans in a healthy fleet, and the rows that they refuse.
 
+use std::collections::BTreeMap;
 use std::slice::from_ref;
 use std::time::UNIX_EPOCH;
 
-use annulus::rows::RowsErrorKind::BadRow;
-use annulus::rows::{Replicated, Row, RowKey, ShardSizes};
+use annulus::rows::RowsErrorKind::{BadRow, Refused};
+use annulus::rows::{Replicated, Row, RowKey, RowStore as _, ShardSizes};
 use annulus::testing::Cluster;
 use annulus_testkit::rows::{MemoryDisk, TestRow};
-use futures_util::TryStreamExt as _;
+use futures_util::{FutureExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
 
-use super::fleet::{Fleet, NAME, SECOND, TENANT, assert_fails, both_stores, central, in_zones, sorted, with_gateway};
+use super::fleet::{
+    Fleet, NAME, SECOND, TENANT, assert_contains, assert_fails, both_stores, central, in_zones, included, sorted,
+    with_gateway,
+};
 
 const MIB: usize = 1 << 20;
 
@@ -85,6 +89,7 @@ fn an_oversized_row_key_or_tenant_is_refused_and_nothing_is_written() {
     assert_fails(fleet.put(0, &[small.clone(), large(MIB)]), BadRow, "more than the limit of 1048576");
     assert_fails(fleet.put(0, &[small.clone(), TestRow::new("k".repeat(1025), 1)]), BadRow, "1,024 bytes");
     assert_fails(fleet.cluster.run(fleet.rows(0).tenant("t".repeat(1025)).put(&[small])), BadRow, "1,024 bytes");
+    assert!(fleet.put(0, &[large(MIB)]).unwrap_err().is_invalid_request());
     assert_eq!(fleet.all(1), []);
 
     fleet.put(0, &[large(MIB - 100)]).unwrap();
@@ -92,23 +97,30 @@ fn an_oversized_row_key_or_tenant_is_refused_and_nothing_is_written() {
 }
 
 #[test]
-fn a_stored_row_is_read_and_copied_up_to_four_mebibytes_and_harms_no_other_beyond() {
+fn sizes_that_leave_no_room_for_two_layouts_are_refused_and_a_change_that_lacks_room_says_so() {
     let mut fleet = Fleet::filled(central(3));
-    // A merge can leave such rows on the disks.
-    let grown = |bytes| TestRow::new("grown", bytes as u64).padded(bytes);
-    (0..3).for_each(|number| fleet.disk(number).insert(TENANT, [grown(2 * MIB)]));
-    assert!(fleet.get(0, "grown") == Ok(Some(grown(2 * MIB))));
-    fleet.replace_disk(2, MemoryDisk::new());
-    fleet.settle();
-    assert_eq!(fleet.copies(&grown(2 * MIB)), 3);
+    let resize = |fleet: &Fleet, bytes: usize| {
+        let tenants = BTreeMap::from([("t".repeat(bytes), 3)]);
+        fleet.cluster.run(fleet.rows(0).resize_shards(|sizes| sizes.tenants.clone_from(&tenants)))
+    };
+    let refusal = resize(&fleet, 2 * MIB).unwrap_err();
+    assert_eq!((refusal.kind(), refusal.is_invalid_request()), (Refused, true));
+    let needed: usize = refusal.to_string().split(' ').find_map(|word| word.parse().ok()).unwrap();
 
-    (0..3).for_each(|number| fleet.disk(number).insert(TENANT, [grown(4 * MIB)]));
-    assert_fails(fleet.get(0, "grown").map(drop), BadRow, "more than the limit of 4194304");
-    assert_eq!(fleet.scan(0).into_iter().flatten().collect::<Vec<_>>(), Fleet::data());
+    // The largest sizes leave no room for another member.
+    resize(&fleet, 2 * MIB - (needed - 4 * MIB) / 2 - 10).unwrap();
+    fleet.add(MemoryDisk::new());
+    let status = fleet.wait_for(0, |status| status.change.is_some());
+    assert_contains(status.change.unwrap().obstacle.unwrap(), "more than the limit of 4194304");
+    fleet.wait_for(3, |status| status.not_ready.as_ref().is_some_and(|reason| reason.contains("4194304")));
+
+    resize(&fleet, 1).unwrap();
+    fleet.settle();
+    assert_eq!(fleet.members(0).len(), 4);
 }
 
 /// A later version of [`TestRow`].
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct NewRow {
     name: String,
     version: u64,
@@ -141,23 +153,43 @@ fn old_instances_accept_a_new_row_type_unless_they_would_drop_a_field() {
     assert_eq!(fleet.get(0, "row-0"), Ok(Some(TestRow::new("row-0", 2))));
 }
 
+#[test]
+fn the_included_store_moves_a_field_that_it_does_not_know_and_refuses_to_drop_it() {
+    let row = NewRow { name: "row-0".into(), version: 1, email: Some("a@example.com".into()) };
+    let disks = Vec::from_iter(included(3));
+    let store = |disk: &MemoryDisk| disk.volume().unwrap().store::<NewRow>();
+    store(&disks[0]).merge(TENANT, vec![row.clone()]).now_or_never().unwrap().unwrap();
+    let fleet = Fleet::on_disks(central(3), disks);
+    fleet.cluster.run(fleet.rows(0).found(ShardSizes::default())).unwrap();
+    fleet.settle();
+
+    let refusal = fleet.put(0, &[TestRow::new("row-0", 2)]).unwrap_err();
+    assert_contains(&refusal, "would drop");
+    assert!(!refusal.is_invalid_request());
+    for number in 0..3 {
+        let stored = fleet.cluster.run(store(&fleet.disk(number)).scan(TENANT, &RowKey::default(), 9));
+        assert_eq!(stored.unwrap(), [Ok(row.clone())]);
+    }
+}
+
 #[cfg(feature = "slow")]
 mod slow {
     use super::*;
 
     #[test]
-    fn an_expired_row_is_hidden_at_once_and_removed_later() {
-        let fleet = Fleet::start(central(3));
+    fn an_expired_row_is_hidden_at_once_and_removed_later_although_an_instance_is_down() {
+        let mut fleet = Fleet::on_disks(central(3), included(1));
         fleet.settle();
         let session = TestRow::new("session", 1).expiring(UNIX_EPOCH + fleet.cluster.node(0).now().unix + 5 * SECOND);
         let lasting = TestRow::new("lasting", 1);
         fleet.put(0, &[session.clone(), lasting.clone()]).unwrap();
         assert_eq!(fleet.get(1, "session"), Ok(Some(session.clone())));
 
+        fleet.cluster.kill(2);
         fleet.cluster.advance(5 * SECOND);
         assert_eq!(fleet.get(1, "session"), Ok(None));
         assert_eq!(fleet.all(1), from_ref(&lasting));
         fleet.cluster.until("the row is removed", || fleet.copies(&session) == 0);
-        assert_eq!(fleet.copies(&lasting), 3);
+        assert_eq!(fleet.copies(&lasting), 2);
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! A seed starts all its `episodes` and `faults` at random times, so they overlap. The operator deletes a disk as soon
 //! as a leave is clean, and empties the next volume as soon as an instance is ready. Clients write and read throughout.
+//! Some seeds have one of the `strains` instead of most episodes. Disks have the included store or another one.
 //!
 //! | Module | Checks |
 //! |---|---|
@@ -22,6 +23,7 @@ mod ledger;
 mod operator;
 mod recovery;
 mod setup;
+mod strains;
 mod world;
 
 use std::time::Duration;
@@ -64,10 +66,14 @@ macro_rules! episode_list {
 use episode_list;
 
 fn plan(fleet: &Fleet) -> Vec<Episode> {
-    let mut plan = episodes::ORDERLY.to_vec();
-    if !fleet.setup.is_orderly {
-        plan.extend([episodes::CARELESS, faults::ALWAYS].concat());
-        plan.extend(faults::FURTHER.sample(&mut *fleet.rng(), FURTHER));
+    let mut plan = fleet.setup.strain.map_or(episodes::ORDERLY, strains::episodes).to_vec();
+    match fleet.setup.strain {
+        _ if fleet.setup.is_orderly => {}
+        Some(_) => plan.extend(faults::WITHOUT_LOSS),
+        None => {
+            plan.extend([episodes::CARELESS, faults::ALWAYS].concat());
+            plan.extend(faults::FURTHER.sample(&mut *fleet.rng(), FURTHER));
+        }
     }
     if fleet.setup.stores == Stores::Migrating {
         plan.extend(episodes::MIGRATION);

@@ -1,5 +1,6 @@
 //! The plain data of replicated rows.
 
+pub mod any_store;
 pub mod encoding;
 pub mod error;
 pub mod layout;

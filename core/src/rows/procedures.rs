@@ -11,11 +11,14 @@ mod host;
 mod lifecycle;
 mod observe;
 mod operate;
+mod pace;
+mod pieces;
 mod propose;
 mod read;
 mod replica;
 mod serve;
 mod sweep;
+mod tenants;
 mod unreadable;
 mod walk;
 mod work;
@@ -31,9 +34,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use self::host::{Host, Settings};
+pub use self::read::GroupRange;
 use self::replica::Replica;
 use super::decisions::survey::Survey;
-use super::model::encoding::AnyStore;
+use super::model::any_store::AnyStore;
 use super::model::layout::DiskId;
 use super::model::view::View;
 

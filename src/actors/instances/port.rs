@@ -42,7 +42,11 @@ impl Service for Port {
         if kept.iter().chain(ring.desc().instances.get(id.as_str())).any(is_wanted) {
             return Ok(());
         }
-        Err(Fault::fixed(Kind::Unavailable, "the port belongs to another instance, ring or registration"))
+        let reason = match self.started().any(|actor| actor.disk().is_some()) {
+            true => "it has another disk now, or its port belongs to another instance",
+            false => "the port belongs to another instance, ring or registration",
+        };
+        Err(Fault::fixed(Kind::Unavailable, reason))
     }
 
     /// Returns the largest limits among the actors. Each mailbox then applies its own.

@@ -5,9 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use annulus_core::rows::Rule;
-use annulus_core::rows::model::encoding::{AnyStore, Typed};
+use annulus_core::rows::model::any_store::AnyStore;
 use annulus_core::rows::model::layout::{MIN_REPLICAS, Replication};
-use annulus_core::rows::model::row::RowStore;
 use annulus_core::rows::procedures::{Rows, Settings};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -18,7 +17,7 @@ use super::RowSet;
 use super::actor::RowsActor;
 use super::host::NodeHost;
 use super::registry::RingRows;
-use super::store::{LentStore, StoreOwner};
+use super::store::LentStore;
 use crate::actors::heartbeat::shared::HeartbeatShared;
 use crate::actors::instances::{InstanceActorError, InstanceActors};
 use crate::actors::ring::watcher::shared::RingShared;
@@ -64,16 +63,15 @@ impl Setup {
     }
 
     /// Checks the settings of an instance, and returns the loader of its actor.
-    pub(crate) fn into_loader(self, store: impl RowStore) -> Result<Arc<Loader>, InstanceActorError> {
+    pub(crate) fn into_loader(self, store: Arc<dyn AnyStore>) -> Result<Arc<Loader>, InstanceActorError> {
         self.check()?;
         let ring = &self.ring.name;
         if !self.registry.is_declared(&self.name) {
             let advice = "call NodeBuilder::replicated_rows, or use start_gateway";
             return Err(self.invalid("name", format!("is not declared for ring {ring:?}; {advice}")));
         }
-        let store = LentStore::new(store, Spawner::on(Handle::current()));
-        let owner = store.owner.clone();
-        Ok(Arc::new(Loader { setup: self, store: Arc::new(Typed(store)), owner, set: OnceLock::new() }))
+        let store = Arc::new(LentStore::new(store, Spawner::on(Handle::current())));
+        Ok(Arc::new(Loader { setup: self, store, set: OnceLock::new() }))
     }
 
     fn host(&self, actors: InstanceActors, instance: Option<Arc<HeartbeatShared>>) -> Arc<NodeHost> {
@@ -90,7 +88,7 @@ impl Setup {
         })
     }
 
-    fn set(&self, rows: Arc<Rows>, host: Arc<NodeHost>, store: Option<Arc<StoreOwner>>) -> Arc<RowSet> {
+    fn set(&self, rows: Arc<Rows>, host: Arc<NodeHost>, store: Option<Arc<LentStore>>) -> Arc<RowSet> {
         let requests = self.registry.requests(&self.name);
         Arc::new(RowSet { name: self.name.clone(), rows, requests, host, store, actor: Mutex::default() })
     }
@@ -137,8 +135,7 @@ async fn run_gateway(set: Arc<RowSet>, dropped: CancellationToken) {
 /// Creates an instance's actor, at the start and after each failure. Dropping it closes the store.
 pub(crate) struct Loader {
     setup: Setup,
-    store: Arc<dyn AnyStore>,
-    owner: Arc<StoreOwner>,
+    store: Arc<LentStore>,
     set: OnceLock<Arc<RowSet>>,
 }
 
@@ -154,7 +151,7 @@ impl Loader {
         let rows = Rows::instance(host.clone(), setup.settings(), id, self.store.clone()).await?;
         let weak = Arc::downgrade(&rows);
         actors.answer_for_disk(move || weak.upgrade()?.disk());
-        let set = self.set.get_or_init(|| setup.set(rows, host, Some(self.owner.clone())));
+        let set = self.set.get_or_init(|| setup.set(rows, host, Some(self.store.clone())));
         Ok(RowsActor(set.clone()))
     }
 
@@ -168,6 +165,6 @@ impl Loader {
 
 impl Drop for Loader {
     fn drop(&mut self) {
-        self.owner.close();
+        self.store.close();
     }
 }

@@ -19,6 +19,9 @@ const RECOVERY: Duration = Duration::from_secs(3);
 /// The time within which a pending layout without a quorum must be abandoned.
 const ABANDONED_WITHIN: Duration = Duration::from_secs(12);
 
+/// The time within which any pending layout must be installed or abandoned.
+const ENDED_WITHIN: Duration = Duration::from_secs(240);
+
 pub(super) struct FailedRequest {
     pub(super) caller: usize,
     pub(super) began: Duration,
@@ -36,6 +39,8 @@ pub(super) struct Monitor {
     excused_at: BTreeMap<usize, Duration>,
     /// The last time at which no layout had to be abandoned, or a step was decided.
     unblocked_at: Duration,
+    /// The last time at which a step was decided.
+    stepped_at: Duration,
     /// The last time at which requests were not yet served.
     closed_at: Duration,
 }
@@ -76,6 +81,9 @@ impl Monitor {
         } else if world.now() > self.unblocked_at + ABANDONED_WITHIN {
             world.violate("a pending layout without a quorum was not abandoned");
         }
+        if latest.pending.is_some() && world.now() > self.stepped_at + ENDED_WITHIN {
+            world.violate("a change of the layout does not end");
+        }
         world.failures.take().into_iter().for_each(|failure| self.evaluate(world, &failure));
     }
 
@@ -106,6 +114,7 @@ impl Monitor {
                 world.note(describe(record));
                 self.records.insert(step, record.clone());
                 self.unblocked_at = world.now();
+                self.stepped_at = world.now();
             }
         }
     }
@@ -125,7 +134,7 @@ impl<'a> Sample<'a> {
     fn new(machines: &'a [Machine], cuts: &'a [Cut]) -> Self {
         let record = |machine: &Machine| Some(machine.service.as_ref()?.rows.view()?.record.clone());
         let disk = |machine: &Machine| {
-            let works = is_up(machine) && machine.disk_state == DiskState::Working;
+            let works = is_up(machine) && machine.disk_state == DiskState::Working && !machine.disk.lacks_room();
             machine.service.as_ref().filter(|_| works)?.rows.disk()
         };
         Self {
@@ -166,11 +175,14 @@ impl<'a> Sample<'a> {
             || caller.ring.snapshot().instance(callee.node.id()).is_some_and(|entry| *entry.addr == **address)
     }
 
+    /// A disk that only lacks room is no reason, because the change may relieve it.
     fn must_abandon(&self, record: &Record) -> bool {
-        let works = |number: usize, member: &Member| self.disks[number] == Some(member.disk);
+        let works = |number: usize, member: &Member| {
+            self.disks[number] == Some(member.disk) || self.machines[number].disk.lacks_room()
+        };
         self.cuts.is_empty()
             && record.pending.as_ref().is_some_and(|pending| missing_domains(pending, works) > 1)
-            && missing_domains(&record.installed, works) <= 1
+            && missing_domains(&record.installed, |number, member| self.disks[number] == Some(member.disk)) <= 1
     }
 }
 

@@ -69,7 +69,7 @@ pub(super) async fn join(fleet: &Fleet) {
     fleet.add(fleet.some_zone());
 }
 
-async fn scale_up_three_zones(fleet: &Fleet) {
+pub(super) async fn scale_up_three_zones(fleet: &Fleet) {
     for zone in fleet.some_zones(3) {
         fleet.add(zone);
     }
@@ -109,7 +109,7 @@ async fn resize_shards(fleet: &Fleet) {
 }
 
 /// Restarts an instance of each zone in its place, as soon as the previous one is ready.
-async fn deploy(fleet: &Fleet) {
+pub(super) async fn deploy(fleet: &Fleet) {
     for zone in fleet.some_zones(3) {
         let instance = fleet.hold_one(zone, Kind::Any).await;
         fleet.stop(*instance).await;

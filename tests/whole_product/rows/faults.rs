@@ -18,6 +18,9 @@ use crate::SECOND;
 /// The faults of every seed that has any.
 pub(super) const ALWAYS: &[Episode] = episode_list![partition, kill_actors, lose_disks_after_missed_writes];
 
+/// The faults of a seed with a strain.
+pub(super) const WITHOUT_LOSS: &[Episode] = episode_list![partition, kill_actors, crash_gateway, break_disk];
+
 pub(super) const FURTHER: &[Episode] = episode_list![
     partition,
     suspend,

@@ -15,7 +15,7 @@ use annulus::config::{Config, StoreKind, StoreName};
 use annulus::rows::Replicated;
 use annulus::testing::{Cluster, RING};
 use annulus_testkit::cluster::runtime_file::{MIRROR, RuntimeFile};
-use annulus_testkit::rows::{MemoryDisk, TestRow};
+use annulus_testkit::rows::TestRow;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
@@ -37,9 +37,6 @@ const GOSSIP_KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
 
 /// The interval at which the episodes act.
 const TICK: Duration = Duration::from_millis(100);
-
-/// The time within which episodes must end.
-const TIME_LIMIT: Duration = Duration::from_secs(600);
 
 /// A partition of the network.
 #[derive(Clone, Debug, PartialEq)]
@@ -74,8 +71,8 @@ impl Fleet {
         let mut rng = StdRng::seed_from_u64(!setup.seed);
         let world = Rc::<World>::default();
         let zones = setup.zones.iter().cycle().take(setup.instances).map(|zone| Some(*zone));
-        let machines =
-            GATEWAYS.map(|_| None).into_iter().chain(zones).map(|zone| Machine { zone, ..Machine::default() });
+        let machine = |zone| Machine { zone, disk: setup.new_disk(&mut rng), ..Machine::default() };
+        let machines = GATEWAYS.map(|_| None).into_iter().chain(zones).map(machine);
         world.machines.borrow_mut().extend(machines);
         if setup.has_old_rows {
             misplace_rows(&world, &setup, &mut rng);
@@ -161,7 +158,7 @@ impl Fleet {
 
     /// Runs named episodes side by side, until all have ended or a guarantee is violated.
     pub(super) fn run_all(&self, mut episodes: Vec<(&str, LocalBoxFuture<'_, ()>)>) -> Result<(), String> {
-        let end = self.world.now() + TIME_LIMIT;
+        let end = self.world.now() + self.setup.time_limit();
         loop {
             episodes.retain_mut(|(_, episode)| episode.now_or_never().is_none());
             if self.world.now() > end {
@@ -196,7 +193,8 @@ impl Fleet {
     pub(super) fn add(&self, zone: &'static str) -> usize {
         let number = self.world.machines.borrow().len();
         self.world.note(format!("node-{number} is added to zone {zone}"));
-        self.world.machines.borrow_mut().push(Machine { zone: Some(zone), ..Machine::default() });
+        let disk = self.setup.new_disk(&mut self.rng());
+        self.world.machines.borrow_mut().push(Machine { zone: Some(zone), disk, ..Machine::default() });
         self.set_disk_latency(number, self.setup.max_disk_latency);
         self.connect(number);
         self.cluster.borrow_mut().add()
@@ -237,7 +235,7 @@ impl Fleet {
     /// Gives a stopped instance an empty disk.
     pub(super) fn empty_disk(&self, number: usize) {
         self.world.note(format!("node-{number} loses its disk"));
-        self.world.machine_mut(number).disk = MemoryDisk::new();
+        self.world.machine_mut(number).disk = self.setup.new_disk(&mut self.rng());
         self.set_disk_latency(number, self.setup.max_disk_latency);
     }
 
@@ -311,7 +309,7 @@ async fn serve(setup: Setup, world: Rc<World>, node: Node, number: usize, mut rn
     }
     let is_gateway = GATEWAYS.contains(&number);
     let disk = world.machine(number).disk.clone();
-    let handle = if is_gateway { builder.start_gateway().unwrap() } else { builder.start(disk).await.unwrap() };
+    let handle = if is_gateway { builder.start_gateway().unwrap() } else { disk.start(builder).await.unwrap() };
     let service = Service { rows: node.rows().remove(0), node, ring, handle };
     world.machine_mut(number).service = Some(service.clone());
 

@@ -17,15 +17,14 @@ const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
 /// The time that covers the background pass. Only that finds a missed write whose caller has crashed.
 const BACKGROUND_WITHIN: Duration = Duration::from_secs(400);
 
-/// The problems that stay for some minutes after the faults that the test has injected.
-const REMINDERS: [&str; 5] =
-    ["actor_panicked", "broadcasts_lost", "direct_path_lost", "instance_actor_failed", "udp_blocked"];
+/// The time within which every problem must end. Those of a killed actor stay for ten minutes.
+const NO_PROBLEM_WITHIN: Duration = Duration::from_secs(660);
 
 pub(super) fn check(fleet: &Fleet) -> Result<(), String> {
     fleet.world.note("the episodes have ended");
     wait(fleet, "the rows are not healthy", HEALTHY_WITHIN, check_status)?;
     fleet.world.has_load.set(false);
-    wait(fleet, "a problem remains", BACKGROUND_WITHIN, check_problems)?;
+    wait(fleet, "a problem remains", NO_PROBLEM_WITHIN, check_problems)?;
     wait(fleet, "a row is not in place", BACKGROUND_WITHIN, check_places)?;
     wait(fleet, "the rows are not healthy", HEALTHY_WITHIN, check_status)
 }
@@ -74,8 +73,7 @@ pub(super) fn check_status(fleet: &Fleet) -> Result<(), String> {
 
 fn check_problems(fleet: &Fleet) -> Result<(), String> {
     for Service { node, .. } in fleet.world.services() {
-        let problems = node.problems();
-        if let Some(problem) = problems.iter().find(|problem| !REMINDERS.contains(&&*problem.code)) {
+        if let Some(problem) = node.problems().first() {
             return Err(format!("{} has {problem}", node.id()));
         }
     }

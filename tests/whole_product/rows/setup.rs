@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use annulus::internal::Rule;
+use annulus_testkit::rows::MemoryDisk;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -18,6 +19,15 @@ pub(super) enum Stores {
     Central,
     /// Both, beginning with the central one as the primary.
     Migrating,
+}
+
+/// A hardship to which a seed is devoted, in place of most changes of the layout.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Strain {
+    FullDisks,
+    SlowStores,
+    LargeRows,
+    Expiry,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +50,9 @@ pub(super) struct Setup {
     pub(super) relocates: bool,
     pub(super) max_link_delay: Duration,
     pub(super) max_disk_latency: Duration,
+    /// The share of the disks that have the included store.
+    pub(super) included: f64,
+    pub(super) strain: Option<Strain>,
     pub(super) omitted: Option<Rule>,
 }
 
@@ -59,6 +72,8 @@ impl Setup {
             relocates: false,
             max_link_delay: SECOND / 200,
             max_disk_latency: SECOND / 200,
+            included: 0.5,
+            strain: None,
             omitted: None,
         }
     }
@@ -67,20 +82,43 @@ impl Setup {
         let mut rng = StdRng::seed_from_u64(seed);
         let is_zone_aware = seed % 3 != 2;
         let zones = if is_zone_aware && rng.random_ratio(1, 6) { 4 } else { 3 };
+        let strain = match seed % 13 {
+            5 => Some(Strain::Expiry),
+            7 => Some(Strain::FullDisks),
+            8 => Some(Strain::SlowStores),
+            11 => Some(Strain::LargeRows),
+            _ => None,
+        };
+        let fills_disks = strain == Some(Strain::FullDisks);
         Self {
             stores: [Stores::Migrating, Stores::Gossip, Stores::Migrating, Stores::Central][seed as usize % 4],
             zones: &ZONES[..zones],
             is_zone_aware,
             instances: zones + usize::from(rng.random_ratio(1, 3)),
-            shard_size: *[0, 3].choose(&mut rng).unwrap(),
+            shard_size: *[0, 3].choose(&mut rng).filter(|_| !fills_disks).unwrap_or(&0),
             has_old_rows: rng.random(),
-            has_large_tenant: seed % 17 == 10,
-            is_orderly: seed % 5 == 4,
+            has_large_tenant: seed % 17 == 10 || strain == Some(Strain::SlowStores),
+            is_orderly: seed % 5 == 4 && !fills_disks && strain != Some(Strain::Expiry),
             relocates: rng.random(),
             max_link_delay: *[SECOND / 500, SECOND / 50, SECOND / 20].choose(&mut rng).unwrap(),
             max_disk_latency: *[SECOND / 200, SECOND / 25].choose(&mut rng).unwrap(),
+            included: if fills_disks { 1.0 } else { *[0.0, 0.5, 1.0].choose(&mut rng).unwrap() },
+            strain,
             ..Self::plain(seed)
         }
+    }
+
+    pub(super) fn new_disk(&self, rng: &mut StdRng) -> MemoryDisk {
+        let disk = if rng.random_bool(self.included) { MemoryDisk::included() } else { MemoryDisk::new() };
+        if self.strain == Some(Strain::SlowStores) {
+            disk.set_time_per_row(Duration::from_millis(15));
+        }
+        disk
+    }
+
+    /// Returns the time within which episodes must end.
+    pub(super) fn time_limit(&self) -> Duration {
+        if self.strain == Some(Strain::SlowStores) { 1200 * SECOND } else { 600 * SECOND }
     }
 
     /// Under faults, some leaves outlast this.

@@ -57,6 +57,19 @@ pub fn next_change(survey: &Survey) -> Option<Change> {
     (!record.is_open && is_in_place).then_some(Change::Open)
 }
 
+/// A layout that is due, but does not fit into the record.
+pub(crate) struct Oversized {
+    pub(crate) layout: Layout,
+    pub(crate) reason: String,
+}
+
+/// Returns the change that is due, if it cannot begin because of its size.
+pub(crate) fn oversized_change(survey: &Survey) -> Option<Oversized> {
+    let Some(Change::Begin(layout)) = next_change(survey) else { return None };
+    let reason = survey.record.as_ref()?.begin(layout.clone()).encode().err()?;
+    Some(Oversized { layout, reason })
+}
+
 /// A quorum's pulls would be enough to install a layout. Waiting for every member that is still pulling keeps all
 /// copies of each row. A restarted member may finish its comparison too, because each step would start that again.
 fn end_of_change(survey: &Survey, installed: &Layout, pending: &Layout) -> Option<Change> {
@@ -70,8 +83,8 @@ fn end_of_change(survey: &Survey, installed: &Layout, pending: &Layout) -> Optio
     (has_pulled && !is_waiting).then_some(Change::Install)
 }
 
-/// Returns whether no change is running, and every member has its rows. Only then are rows removed, so that no two
-/// procedures copy the same row.
+/// Returns whether no change is running, and every member has its rows. Moved rows are removed only then, so that no
+/// two procedures copy the same row, unless a disk is short of room.
 #[must_use]
 pub fn is_complete(survey: &Survey, record: &Record) -> bool {
     let has_rows = |member: &Member| survey.report_of(member.disk).is_some_and(|report| report.has_rows);

@@ -1,6 +1,6 @@
 //! Derives the status that an operator sees from a survey.
 
-use super::plan::{first_layout, wanted_layout};
+use super::plan::{first_layout, oversized_change, wanted_layout};
 use super::survey::{Survey, list_causes};
 use crate::plural::count;
 use crate::rows::model::layout::{Layout, Member};
@@ -30,7 +30,16 @@ impl RowsStatus {
         };
         if let Some(record) = &survey.record {
             status.step = record.stamp.step.number;
-            status.change = record.pending.as_ref().map(|pending| change(survey, record, pending));
+            status.change = match &record.pending {
+                Some(pending) => Some(change(survey, record, pending)),
+                None => oversized_change(survey).map(|oversized| RowsChange {
+                    description: describe(&record.installed, &oversized.layout),
+                    rows_copied: 0,
+                    rows_left: None,
+                    waits_for: Vec::new(),
+                    obstacle: Some(oversized.reason),
+                }),
+            };
             status.members = members(survey, record);
             status.shard_sizes.clone_from(&record.installed.shard_sizes);
             status.judge(survey, record);
@@ -61,10 +70,12 @@ impl RowsStatus {
             self.health = RowsHealth::Failing;
             let outlook = if record.has_quorum(|disk| survey.works(disk)) {
                 "The fleet changes its layout by itself".to_owned()
+            } else if survey.has_quorum() {
+                "Repair the stores that fail, and keep their disks".to_owned()
             } else {
                 format!(
-                    "Start them with their disks. If those are lost for good, start replacements and run \
-                     `annulus rows accept-loss {ring} {name} DISK...`"
+                    "Start those that do not respond with their disks. If these are lost for good, or were restored \
+                     from backups, start replacements and run `annulus rows accept-loss {ring} {name} DISK...`"
                 )
             };
             let outages = survey.outages(layout);
@@ -73,6 +84,9 @@ impl RowsStatus {
         } else if !record.is_open {
             self.health = RowsHealth::Founding;
             self.summary = survey.obstacle().unwrap_or_else(|| "the rows are being put in place".to_owned());
+        } else if let Some(full) = survey.full_domains() {
+            self.health = RowsHealth::Failing;
+            self.summary = format!("puts fail, because {full}");
         } else if !problems.is_empty() {
             self.health = RowsHealth::Degraded;
             self.summary = format!("rows lack a copy: {}", list_causes(problems));
@@ -149,6 +163,9 @@ fn problem(survey: &Survey, record: &Record, id: &str, member: &Member) -> Optio
         return Some(Problem::Other(outage.to_string()));
     }
     let report = survey.reports.get(id)?;
+    if let Some(lack) = &report.lack_of_room {
+        return Some(Problem::Other(lack.clone()));
+    }
     if let Some(row) = &report.unreadable {
         return Some(Problem::Other(format!("it cannot read {row}")));
     }

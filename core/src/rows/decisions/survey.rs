@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::plan::oversized_change;
 use crate::rows::model::layout::{DiskId, Layout, Member};
 use crate::rows::model::message::{Failure, Report, Wish};
 use crate::rows::model::record::Record;
@@ -43,6 +44,24 @@ impl Survey {
     #[must_use]
     pub fn works(&self, disk: DiskId) -> bool {
         self.report_of(disk).is_some_and(|report| report.store_failure.is_none())
+    }
+
+    /// Returns why a disk refuses clients' puts.
+    pub(crate) fn lack_of_room(&self, disk: DiskId) -> Option<&str> {
+        self.report_of(disk)?.lack_of_room.as_deref()
+    }
+
+    /// Describes the nearly full disks of the installed layout, if they are in several domains.
+    ///
+    /// Clients then write none of their keys. A member that kept missing writes could not pull them for lack of room,
+    /// and a change that would relieve it needs the pulls of all domains but one.
+    pub(crate) fn full_domains(&self) -> Option<String> {
+        let layout = &self.record.as_ref()?.installed;
+        if layout.has_quorum(|disk| self.lack_of_room(disk).is_none()) {
+            return None;
+        }
+        let full = layout.members.iter().filter_map(|(id, member)| Some((id, self.lack_of_room(member.disk)?)));
+        Some(format!("disks are nearly full in several domains: {}. Add instances or room", list_causes(full)))
     }
 
     /// Returns whether a disk has said that it leaves, or was forgotten.
@@ -109,6 +128,11 @@ impl Survey {
     /// Returns why the present change, or any next one, cannot finish.
     #[must_use]
     pub fn obstacle(&self) -> Option<String> {
+        self.obstacle_of_members().or_else(|| oversized_change(self).map(|change| change.reason))
+    }
+
+    /// Returns why the members cannot finish any change.
+    pub(crate) fn obstacle_of_members(&self) -> Option<String> {
         let Some(record) = &self.record else { return Some(self.why_no_record()) };
         if !self.has_quorum() {
             return Some(format!("the layout has no quorum: {}", self.outages(&record.installed)));

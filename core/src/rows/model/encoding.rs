@@ -3,21 +3,21 @@
 use std::hash::Hasher as _;
 use std::time::{Duration, UNIX_EPOCH};
 
-use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_cbor::Value;
 use siphasher::sip::SipHasher13;
 
-use super::message::Failure;
-use super::row::{Row, RowKey, RowStore, ScannedRow, UnreadableRow};
+use super::row::{Row, RowKey, ScannedRow, UnreadableRow};
 use crate::payload::{from_payload, to_payload};
 
 /// The maximum size of an encoded row that is written, in bytes.
 pub const MAX_ROW: usize = 1 << 20;
 
-/// The maximum size of an encoded row that is read or copied, in bytes. Merging can make a row grow.
-const MAX_MERGED_ROW: usize = 4 << 20;
+/// The size to which a client may make a row grow in the included store, in bytes. Larger rows travel in pieces.
+pub const MAX_GROWN_ROW: usize = 4 << 20;
+
+/// The maximum size of an encoded row that is read or copied, in bytes.
+pub const MAX_STORED_ROW: usize = 1 << 30;
 
 /// The maximum length of a key or of a tenant's name, in bytes.
 pub const MAX_NAME: usize = 1024;
@@ -26,11 +26,12 @@ pub const MAX_NAME: usize = 1024;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub(crate) key: RowKey,
+    /// Empty if the receiver must fetch the row in pieces.
     #[serde(with = "serde_bytes")]
     pub(crate) bytes: Vec<u8>,
-    /// Since the Unix epoch. Only the node that has encoded the row knows it.
+    /// Since the Unix epoch. Only the node that has read the row from its store knows it.
     #[serde(skip)]
-    expiry: Option<Duration>,
+    pub(crate) expiry: Option<Duration>,
 }
 
 impl Entry {
@@ -45,9 +46,15 @@ impl Entry {
         Err(UnreadableRow { key, reason })
     }
 
+    /// Returns the row's key.
+    #[must_use]
+    pub const fn key(&self) -> &RowKey {
+        &self.key
+    }
+
     /// Decodes a row in order to store it. Fails if this version of the application would store something else.
     pub fn decode_whole<R: Row>(&self) -> Result<R, String> {
-        let row: R = from_payload(&self.bytes)?;
+        let row: R = from_payload(&self.bytes).map_err(|error| format!("it cannot be decoded: {error}"))?;
         if row.key() != self.key {
             return Err(format!("this version of the program gives it the key {}", row.key()));
         }
@@ -56,6 +63,17 @@ impl Entry {
             return Err("it has a field that this version of the program would drop".to_owned());
         }
         Ok(row)
+    }
+
+    /// Leaves out the bytes of a row that is too large for a message.
+    pub(crate) fn fit_into_message(&mut self) {
+        if self.bytes.len() > MAX_GROWN_ROW {
+            self.bytes = Vec::new();
+        }
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.key.as_bytes().len() + self.bytes.len()
     }
 
     pub(crate) fn has_expired(&self, cutoff: Duration) -> bool {
@@ -99,74 +117,5 @@ fn has_fields_of(kept: &Value, sent: &Value) -> bool {
             .enumerate()
             .all(|(index, sent)| kept.get(index).into_iter().chain(kept).any(|kept| has_fields_of(kept, sent))),
         _ => true,
-    }
-}
-
-/// A [`RowStore`] of any type. The methods are those of that trait.
-#[allow(missing_docs)]
-pub trait AnyStore: Send + Sync {
-    /// Stores the other rows even if one cannot be decoded.
-    fn merge<'a>(&'a self, tenant: &'a str, rows: &'a [Entry]) -> BoxFuture<'a, Result<(), Failure>>;
-    fn scan<'a>(
-        &'a self,
-        tenant: &'a str,
-        from: &'a RowKey,
-        limit: usize,
-    ) -> BoxFuture<'a, Result<Vec<ScannedRow<Entry>>, Failure>>;
-    fn remove<'a>(&'a self, tenant: &'a str, keys: Vec<RowKey>) -> BoxFuture<'a, Result<(), Failure>>;
-    fn tenants<'a>(&'a self, after: &'a str, limit: usize) -> BoxFuture<'a, Result<Vec<String>, Failure>>;
-    fn load_record(&self) -> BoxFuture<'_, Result<Option<Vec<u8>>, Failure>>;
-    fn save_record(&self, record: Vec<u8>) -> BoxFuture<'_, Result<(), Failure>>;
-}
-
-/// Makes a [`RowStore`] an [`AnyStore`].
-pub struct Typed<S>(pub S);
-
-impl<S: RowStore> AnyStore for Typed<S> {
-    fn merge<'a>(&'a self, tenant: &'a str, rows: &'a [Entry]) -> BoxFuture<'a, Result<(), Failure>> {
-        let merged = async move {
-            let mut decoded = Vec::with_capacity(rows.len());
-            let mut outcome = Ok(());
-            for entry in rows {
-                match entry.decode_whole() {
-                    Ok(row) => decoded.push(row),
-                    Err(reason) => outcome = Err(Failure::bad_row(tenant, &entry.key, &reason)),
-                }
-            }
-            if !decoded.is_empty() {
-                self.0.merge(tenant, decoded).await.map_err(Failure::store)?;
-            }
-            outcome
-        };
-        merged.boxed()
-    }
-
-    fn scan<'a>(
-        &'a self,
-        tenant: &'a str,
-        from: &'a RowKey,
-        limit: usize,
-    ) -> BoxFuture<'a, Result<Vec<ScannedRow<Entry>>, Failure>> {
-        let scanned = async move {
-            let rows = self.0.scan(tenant, from, limit).await.map_err(Failure::store)?;
-            Ok(rows.into_iter().map(|row| Entry::encode(&row?, MAX_MERGED_ROW)).collect())
-        };
-        scanned.boxed()
-    }
-
-    fn remove<'a>(&'a self, tenant: &'a str, keys: Vec<RowKey>) -> BoxFuture<'a, Result<(), Failure>> {
-        async move { self.0.remove(tenant, keys).await.map_err(Failure::store) }.boxed()
-    }
-
-    fn tenants<'a>(&'a self, after: &'a str, limit: usize) -> BoxFuture<'a, Result<Vec<String>, Failure>> {
-        async move { self.0.tenants(after, limit).await.map_err(Failure::store) }.boxed()
-    }
-
-    fn load_record(&self) -> BoxFuture<'_, Result<Option<Vec<u8>>, Failure>> {
-        async move { self.0.load_record().await.map_err(Failure::store) }.boxed()
-    }
-
-    fn save_record(&self, record: Vec<u8>) -> BoxFuture<'_, Result<(), Failure>> {
-        async move { self.0.save_record(record).await.map_err(Failure::store) }.boxed()
     }
 }

@@ -85,6 +85,9 @@ pub enum Body {
     Put {
         tenant: String,
         rows: Vec<Entry>,
+        /// The instance whose sweep delivers these rows, or `None` for a client's put.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        holder: Option<String>,
     },
     /// Asks for a page of the keys from `from`, and below `until`.
     Read {
@@ -116,6 +119,17 @@ pub enum Body {
         salt: u64,
         versions: Vec<Version>,
     },
+    /// Asks for a part of a large row. The receiver reads the row for the offset 0, and keeps that version under the
+    /// random number `transfer`.
+    Piece {
+        row: Position,
+        transfer: u64,
+        offset: usize,
+    },
+    /// Asks for the next names of tenants.
+    Tenants {
+        after: Option<String>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,6 +152,12 @@ pub enum Reply {
         next: Option<Position>,
     },
     Lacking(BTreeSet<RowKey>),
+    Piece {
+        bytes: ByteBuf,
+        is_last: bool,
+    },
+    /// In the order of their bytes. The list is empty only at the end.
+    Tenants(Vec<String>),
 }
 
 /// The reason why a request has no reply.
@@ -149,6 +169,12 @@ pub enum Failure {
     Store(String),
     #[error("{0}")]
     BadRow(String),
+    /// A client's put would make a row too large.
+    #[error("{0}")]
+    TooLarge(String),
+    /// The store works, but keeps its remaining room for more important writes.
+    #[error("{0}")]
+    NoRoom(String),
     #[error("it has another disk")]
     OtherDisk,
     #[error("it belongs to another founding")]
@@ -160,17 +186,28 @@ pub enum Failure {
 }
 
 impl Failure {
-    pub(crate) fn store(error: impl Display) -> Self {
+    /// Returns the failure of a store.
+    pub fn store(error: impl Display) -> Self {
         Self::Store(shorten(&format!("{error:#}"), 500))
     }
 
     pub(crate) fn bad_row(tenant: &str, key: &RowKey, reason: &str) -> Self {
-        Self::BadRow(format!("row {key} of tenant {:?}: {}", shorten(tenant, 100), shorten(reason, 500)))
+        Self::BadRow(describe_row(tenant, key, reason))
+    }
+
+    /// Returns whether a store has refused rows, and may still accept others.
+    pub(crate) const fn is_refusal(&self) -> bool {
+        matches!(self, Self::BadRow(_) | Self::TooLarge(_) | Self::NoRoom(_))
     }
 
     pub(crate) fn unexpected_reply() -> Self {
         Self::Unreachable("its reply does not fit the request".to_owned())
     }
+}
+
+/// Says what is wrong with a row.
+pub(crate) fn describe_row(tenant: &str, key: &RowKey, reason: &str) -> String {
+    format!("row {key} of tenant {:?}: {}", shorten(tenant, 100), shorten(reason, 500))
 }
 
 /// Asks for the selected rows from `from`, and below `until`, whose digests the caller lacks.
@@ -247,7 +284,13 @@ pub struct Report {
     pub lacks_copies: bool,
     /// Whether it has removed the rows that are not its own.
     pub has_swept: bool,
+    /// Whether its disk had rows before it knew a layout.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub brings_rows: bool,
     pub store_failure: Option<String>,
+    /// Why its store refuses clients' puts, although it works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lack_of_room: Option<String>,
     /// The description of a row on its disk that cannot be read.
     pub unreadable: Option<String>,
     /// Why its last pull, repair or sweep failed.

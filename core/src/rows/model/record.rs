@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::layout::{DiskId, Layout};
+use super::message::MAX_RECORD;
+use crate::payload::to_payload;
 
 /// The position of a record in the history of its founding. The higher step wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -48,6 +50,18 @@ impl Record {
         let step = Step::default();
         let stamp = Stamp { founding, step };
         Self { stamp, installed, begun: step, pending: None, is_open: false, barred: BTreeSet::new() }
+    }
+
+    /// Returns the record as it travels, unless it is too large.
+    pub(crate) fn encode(&self) -> Result<Vec<u8>, String> {
+        let encoded = to_payload(self)?;
+        if encoded.len() > MAX_RECORD {
+            return Err(format!(
+                "the layouts need {} bytes, more than the limit of {MAX_RECORD}; use fewer tokens or shard sizes",
+                encoded.len()
+            ));
+        }
+        Ok(encoded)
     }
 
     /// Returns the next step, without a pending layout. That abandons the present one, if any.

@@ -1,11 +1,13 @@
 //! The traits that an application implements, and the keys of its rows.
 
 use std::fmt::{self, Debug, Display};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::any_store::{AnyStore, Typed};
 use crate::ring::key_hash;
 use crate::wording::shorten;
 
@@ -73,8 +75,20 @@ impl RowKey {
 
 impl Display for RowKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = String::from_utf8_lossy(self.0.get(size_of::<u32>()..).unwrap_or_default());
-        write!(f, "{:?}", shorten(&name, 100))
+        let name = self.0.get(size_of::<u32>()..).unwrap_or_default();
+        let group_end = name.iter().position(|byte| *byte == GROUP_END);
+        match group_end.filter(|end| key_hash(&name[..*end]) == self.ring_key()) {
+            Some(end) => write!(f, "{} in group {}", quoted(&name[end + 1..]), quoted(&name[..end])),
+            None => f.write_str(&quoted(name)),
+        }
+    }
+}
+
+/// Shows a name as text, or in hexadecimal if it is binary.
+fn quoted(name: &[u8]) -> String {
+    match str::from_utf8(name).ok().filter(|text| !text.contains('\0')) {
+        Some(text) => format!("{:?}", shorten(text, 100)),
+        None => format!("0x{}", shorten(&hex::encode(name), 100)),
     }
 }
 
@@ -117,7 +131,7 @@ pub struct UnreadableRow {
 /// A row that [`RowStore::scan`] has found.
 pub type ScannedRow<R> = Result<R, UnreadableRow>;
 
-/// The storage of one instance's rows.
+/// The storage of one instance's rows. `DiskStore` is one; implement this trait to use your own database instead.
 ///
 /// The methods run side by side, so a store can share one sync among several calls. They must not block their thread.
 pub trait RowStore: Send + Sync + 'static {
@@ -156,4 +170,13 @@ pub trait RowStore: Send + Sync + 'static {
     ///
     /// The record says that this disk has its rows. Keep it in the same file or database, so that it is lost with them.
     fn save_record(&self, record: Vec<u8>) -> impl Future<Output = Result<(), Self::Error>> + Send;
+
+    /// Returns the interface that a node calls. The included store has its own, which keeps rows encoded.
+    #[doc(hidden)]
+    fn into_any_store(self) -> Arc<dyn AnyStore>
+    where
+        Self: Sized,
+    {
+        Arc::new(Typed(self))
+    }
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use smallvec::{SmallVec, smallvec};
 
 use super::layout::{DiskId, Layout, Member};
-use super::message::{MAX_RECORD, Target};
+use super::message::Target;
 use super::record::{Record, Stamp};
-use crate::payload::{from_payload, to_payload};
+use crate::payload::from_payload;
 use crate::ring::{Desc, Instance, InstanceState, Operation, RingOptions, Shard, Snapshot};
 
 /// Disks in the order of their ids.
@@ -32,13 +32,7 @@ impl View {
     /// Returns the reason why the record is invalid or too large.
     pub fn new(record: Record) -> Result<Arc<Self>, String> {
         record.layouts().try_for_each(Layout::validate)?;
-        let encoded = to_payload(&record)?;
-        if encoded.len() > MAX_RECORD {
-            return Err(format!(
-                "the layouts have {} bytes, more than the limit of {MAX_RECORD}; use fewer tokens or shard sizes",
-                encoded.len()
-            ));
-        }
+        let encoded = record.encode()?;
         let members = record.layouts().flat_map(|layout| &layout.members);
         let target = |id: &str, member: &Member| Target::Member {
             id: id.into(),
@@ -70,6 +64,11 @@ impl View {
     /// Returns a tenant's shard in each layout.
     #[must_use]
     pub fn shards(&self, tenant: &str) -> Shards<'_> {
+        self.shards_of(Some(tenant))
+    }
+
+    /// Returns a tenant's shard in each layout, or for `None` all members.
+    pub(crate) fn shards_of(&self, tenant: Option<&str>) -> Shards<'_> {
         let pending = self.pending.as_ref().zip(self.record.pending.as_ref());
         Shards {
             installed: self.installed.shard(&self.record.installed, tenant),
@@ -113,9 +112,12 @@ impl Index {
         Self { ring: Arc::new(Snapshot::build(&Desc { instances, ..Desc::default() }, &options, HEARTBEAT)), tokens }
     }
 
-    fn shard<'a>(&'a self, layout: &'a Layout, tenant: &str) -> TenantShard<'a> {
-        let size = layout.shard_size(tenant);
-        TenantShard { layout, ring: &self.ring, part: (size > 0).then(|| self.ring.shuffle_shard(tenant, size)) }
+    fn shard<'a>(&'a self, layout: &'a Layout, tenant: Option<&str>) -> TenantShard<'a> {
+        let part = tenant.and_then(|tenant| {
+            let size = layout.shard_size(tenant);
+            (size > 0).then(|| self.ring.shuffle_shard(tenant, size))
+        });
+        TenantShard { layout, ring: &self.ring, part }
     }
 }
 

@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
-
 use super::Rows;
 use super::exchange::id_of;
 use super::replica::Replica;
 use super::unreadable::Unreadable;
 use crate::rows::decisions::survey::list_causes;
+use crate::rows::model::any_store::Origin;
+use crate::rows::model::encoding::Entry;
 use crate::rows::model::layout::DiskId;
 use crate::rows::model::message::{Body, Comparison, Failure, Page, Reply, TenantRows};
 use crate::rows::model::selection::{Position, Selection};
@@ -52,6 +52,9 @@ impl Rows {
             }
             match self.compare_with(replica, view, purpose, source, &mut unreadable).await {
                 Ok(()) => _ = compared.insert(source),
+                Err(Failure::NoRoom(lack)) if record.installed.names(own) => return Err(lack),
+                // A new member that cannot hold its rows counts as failing, so that its layout can be abandoned.
+                Err(Failure::NoRoom(lack)) => return Err(replica.disk.fail(&lack).to_string()),
                 Err(failure) => _ = causes.insert(id_of(view, source), failure.to_string()),
             }
         }
@@ -119,15 +122,14 @@ impl Rows {
             for TenantRows { tenant, rows } in &mut page.tenants {
                 rows.retain(|row| !own.unreadable.iter().any(|at| at.key == row.key && at.tenant == *tenant));
             }
-            for merged in join_all(page.tenants.iter().map(|part| replica.merge(&part.tenant, &part.rows))).await {
-                match merged {
-                    // The other rows are still copied.
-                    Err(failure @ Failure::BadRow(_)) => refusal = Some(failure),
-                    other => other?,
-                }
+            let copied = page.rows();
+            match replica.merge(page.tenants, Origin::Copy).await {
+                // The other rows are still copied.
+                Err(failure @ Failure::BadRow(_)) => refusal = Some(failure),
+                other => other?,
             }
-            replica.state.lock().rows_copied += page.rows();
-            let pulled = if purpose == Purpose::Pull { page.rows() } else { 0 };
+            replica.state.lock().rows_copied += copied;
+            let pulled = if purpose == Purpose::Pull { copied } else { 0 };
             replica.update_at(view, |state| state.upkeep.progress.copied += pulled)?;
             unreadable.note(receiver, own.unreadable)?;
             unreadable.note(source, page.unreadable)?;
@@ -172,6 +174,7 @@ impl Replica {
         let mut page = self.walk(view, &selection, from, until.as_ref()).await?;
         page.tenants.retain_mut(|part| {
             part.rows.retain(|row| !row.has_expired(cutoff) && !digests.contains(&row.digest(&part.tenant, salt)));
+            part.rows.iter_mut().for_each(Entry::fit_into_message);
             !part.rows.is_empty()
         });
         Ok(page)

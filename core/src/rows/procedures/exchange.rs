@@ -42,7 +42,7 @@ impl Rows {
         if response.stamp == stamp { Ok(reply) } else { Err(Failure::Outdated) }
     }
 
-    /// Like [`Rows::exchange`], for a member of `view`.
+    /// Like [`Rows::exchange`], for a member of `view`. The rows of the reply are whole.
     pub(super) async fn ask(
         &self,
         view: &View,
@@ -51,7 +51,9 @@ impl Rows {
         deadline: Instant,
     ) -> Result<Reply, Failure> {
         let target = view.targets().get(&disk).ok_or(Failure::OtherDisk)?;
-        self.exchange(Some(view), target, body, deadline).await
+        let mut reply = self.exchange(Some(view), target, body, deadline).await?;
+        self.complete_reply(view, target, body, &mut reply, deadline).await?;
+        Ok(reply)
     }
 
     /// Uses a record for this node's requests, if it is later. The next survey passes it on.

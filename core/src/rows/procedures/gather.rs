@@ -33,6 +33,13 @@ pub(super) struct Plan {
     pub(super) needs: BTreeSet<Need>,
 }
 
+impl Plan {
+    /// Returns the plan that sends the same request to every disk of `needs`.
+    pub(super) fn for_all(needs: BTreeSet<Need>, body: &Body) -> Self {
+        Self { bodies: needs.iter().flat_map(Need::disks).map(|disk| (disk, body.clone())).collect(), needs }
+    }
+}
+
 /// The replies of one attempt, and the calls that are still running.
 pub(super) struct Gathered {
     pub(super) view: Arc<View>,
@@ -87,10 +94,12 @@ impl Rows {
                 if is_met(&|disk| gathered.replies.contains_key(&disk)) && (has_heard_all || !wants_more(&gathered)) {
                     return Ok(gathered);
                 }
-                // Waiting helps neither a bad row nor a failing store, unless their layout can still be abandoned.
-                let may_reply =
-                    |disk| !matches!(gathered.failures.get(&disk), Some(Failure::Store(_) | Failure::BadRow(_)));
-                if has_ended || (view.record.pending.is_none() && !is_met(&may_reply)) {
+                // Waiting helps neither a refused row nor a failing store, unless their layout can still be abandoned.
+                let is_final = |failure: &Failure| match view.record.pending {
+                    Some(_) => matches!(failure, Failure::TooLarge(_)),
+                    None => failure.is_refusal() || matches!(failure, Failure::Store(_)),
+                };
+                if has_ended || !is_met(&|disk| !gathered.failures.get(&disk).is_some_and(is_final)) {
                     return Ok(Gathered { error: Some(self.failure_of(&gathered)), ..gathered });
                 }
             }
@@ -158,10 +167,18 @@ impl Rows {
     }
 
     fn failure_of(&self, gathered: &Gathered) -> RowsError {
-        let is_bad_row = gathered.failures.values().any(|failure| matches!(failure, Failure::BadRow(_)));
+        let failures = || gathered.failures.values();
+        if let Some(too_large) = failures().find(|failure| matches!(failure, Failure::TooLarge(_))) {
+            return self.error(Kind::BadRow, &too_large.to_string()).of_invalid_request();
+        }
+        let is_bad_row = failures().any(|failure| matches!(failure, Failure::BadRow(_)));
         let causes = gathered.failures.iter().map(|(disk, failure)| (id_of(&gathered.view, *disk), failure));
         let text = format!("too few replicas succeeded: {}", list_causes(causes));
         self.error(if is_bad_row { Kind::BadRow } else { Kind::Unavailable }, &text)
+    }
+
+    pub(super) fn unexpected_reply(&self) -> RowsError {
+        self.error(Kind::Unavailable, "a replica's reply does not fit the request")
     }
 
     pub(super) fn error(&self, kind: Kind, text: &str) -> RowsError {

@@ -186,8 +186,8 @@ impl Rows {
         let Some(record) = &survey.record else {
             if is_first
                 && self.settings.founds_by_itself
-                // Only the operator of a ported service knows when all its instances have started.
-                && !replica.state.lock().brings_rows
+                // Only the operator of a ported or restored service knows when all its instances have started.
+                && !survey.reports.values().any(|report| report.brings_rows)
                 && let Ok(layout) = first_layout(survey, ShardSizes::default())
             {
                 // The next survey tries again.

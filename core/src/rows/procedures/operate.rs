@@ -13,6 +13,7 @@ use crate::rows::decisions::survey::Survey;
 use crate::rows::model::error::{RowsError, RowsErrorKind as Kind};
 use crate::rows::model::layout::{DiskId, Layout};
 use crate::rows::model::message::Body;
+use crate::rows::model::record::Record;
 use crate::rows_status::ShardSizes;
 
 /// How long a call waits while its change cannot proceed. A change that is copying rows has no time limit.
@@ -28,13 +29,17 @@ impl Rows {
     /// Founds the first layout, unless one exists, and waits until it serves requests.
     ///
     /// # Errors
-    /// Fails if an instance does not respond, or there are fewer domains than replicas.
+    /// Fails if an instance does not respond, there are fewer domains than replicas, or the existing layout has no quorum.
     pub async fn found(&self, shard_sizes: ShardSizes) -> Result<(), RowsError> {
         let mut wait = self.wait();
         let mut survey = wait.first().await?;
         loop {
             let obstacle = match &survey.record {
-                Some(record) if record.is_open => return Ok(()),
+                Some(record) if record.is_open && survey.has_quorum() => return Ok(()),
+                // After a restore, a node that has kept running passes the old record to the new disks.
+                Some(record) if record.is_open => {
+                    Some(format!("a layout exists already, and {}", self.status().summary))
+                }
                 Some(_) => survey.obstacle(),
                 None => match plan::first_layout(&survey, shard_sizes.clone()) {
                     Ok(layout) => self.propose_founding(&survey, layout).await.err(),
@@ -48,13 +53,14 @@ impl Rows {
     /// Changes the shard sizes, and waits until the rows have moved. `change` runs again if another step comes between.
     ///
     /// # Errors
-    /// Fails if the layout has no quorum, or the change cannot finish. It may then still take effect.
+    /// Refuses sizes that leave no room for two layouts in the record. Fails if the layout has no quorum, or the change
+    /// cannot finish. It may then still take effect.
     pub async fn resize_shards(&self, change: &(dyn Fn(&mut ShardSizes) + Sync)) -> Result<(), RowsError> {
         let mut wait = self.wait();
         let mut survey = wait.first().await?;
         let mut proposed = None;
         loop {
-            let mut obstacle = survey.obstacle();
+            let mut obstacle = survey.obstacle_of_members();
             if let Some(record) = survey.record.as_ref().filter(|record| record.pending.is_none() && obstacle.is_none())
             {
                 let mut shard_sizes = record.installed.shard_sizes.clone();
@@ -67,6 +73,9 @@ impl Rows {
                 }
                 proposed = Some(shard_sizes.clone());
                 let layout = Layout { shard_sizes, ..record.installed.clone() };
+                // Every later change has this layout and its successor in one record.
+                let later = Record { installed: layout.clone(), ..record.begin(layout.clone()) };
+                later.encode().map_err(|reason| self.error(Kind::Refused, &reason))?;
                 obstacle = match layout.has_quorum(|disk| survey.works(disk)) {
                     true => self.propose_step(record, record.begin(layout)).await.err(),
                     false => Some(survey.outages(&layout)),

@@ -1,6 +1,6 @@
 //! Reads rows from a majority of their replicas, and merges their versions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,13 +14,56 @@ use crate::payload::from_payload;
 use crate::rows::model::encoding::{Entry, expiry};
 use crate::rows::model::error::{RowsError, RowsErrorKind as Kind};
 use crate::rows::model::layout::DiskId;
-use crate::rows::model::message::{Body, Failure, Reply};
+use crate::rows::model::message::{Body, Reply, describe_row};
 use crate::rows::model::row::{Row, RowKey, ScannedRow, UnreadableRow};
 use crate::rows::model::selection::Position;
 use crate::rows::model::view::View;
 
 /// The number of rows for which a scan asks each member at a time.
 const SCAN_LIMIT: usize = 256;
+
+/// The rows of a group that a scan returns. Its bounds only ever narrow.
+#[derive(Clone, Debug)]
+pub struct GroupRange {
+    group: String,
+    from: RowKey,
+    until: RowKey,
+    /// The maximum number of rows.
+    pub limit: usize,
+}
+
+impl GroupRange {
+    /// Returns the range of a whole group.
+    #[must_use]
+    pub fn new(group: &str) -> Self {
+        let from = RowKey::in_group(group, []);
+        Self { group: group.to_owned(), from, until: RowKey::after_group(group), limit: usize::MAX }
+    }
+
+    /// Makes the range begin with this name.
+    pub fn start_at(&mut self, name: &[u8]) {
+        self.from = RowKey::in_group(&self.group, name).max(self.from.clone());
+    }
+
+    /// Makes the range begin after this name.
+    pub fn start_after(&mut self, name: &[u8]) {
+        self.from = RowKey::in_group(&self.group, name).successor().max(self.from.clone());
+    }
+
+    /// Makes the range end before this name.
+    pub fn end_before(&mut self, name: &[u8]) {
+        self.until = RowKey::in_group(&self.group, name).min(self.until.clone());
+    }
+}
+
+/// The rest of a scan.
+struct Cursor {
+    span: Span,
+    /// The number of rows that the caller still wants.
+    wanted: usize,
+    /// The number of expired rows so far. Pages grow by it, so that many of them take few requests.
+    expired: usize,
+}
 
 /// The keys of one read.
 #[derive(Clone)]
@@ -59,36 +102,43 @@ impl Rows {
         self.merge_page(tenant, page).pop().transpose()
     }
 
-    /// Returns the rows of a tenant, or of one of its groups, in the order of their keys. `timeout` limits each page.
+    /// Returns the rows of a tenant, or of a range in a group, in the order of their keys. `timeout` limits each page.
     ///
     /// An error of the kind [`Kind::BadRow`] stands for one row. Any other ends the stream.
     pub fn scan<R: Row>(
         self: &Arc<Self>,
         tenant: &str,
-        group: Option<&str>,
+        range: Option<GroupRange>,
         timeout: Duration,
     ) -> BoxStream<'static, Result<R, RowsError>> {
-        let first = Span {
-            tenant: tenant.to_owned(),
-            from: group.map(|group| RowKey::in_group(group, [])).unwrap_or_default(),
-            until: group.map(RowKey::after_group),
-            limit: SCAN_LIMIT,
+        let whole = Span { tenant: tenant.to_owned(), from: RowKey::default(), until: None, limit: SCAN_LIMIT };
+        let wanted = range.as_ref().map_or(usize::MAX, |range| range.limit);
+        let span = match range {
+            Some(GroupRange { from, until, .. }) => Span { from, until: Some(until), ..whole },
+            None => whole,
         };
         let this = self.clone();
-        let pages = stream::unfold(Some(first), move |span| {
+        let pages = stream::unfold(Some(Cursor { span, wanted, expired: 0 }), move |cursor| {
             let this = this.clone();
             async move {
-                let span = span?;
-                Some(match this.read_page(&span, timeout).boxed().await {
-                    Ok(mut page) => {
-                        let next = page.next.take().map(|from| Span { from, ..span.clone() });
-                        (this.merge_page(&span.tenant, page), next)
-                    }
-                    Err(error) => (vec![Err(error)], None),
-                })
+                let Cursor { mut span, wanted, expired } = cursor?;
+                span.limit = wanted.saturating_add(expired).min(SCAN_LIMIT);
+                let mut page = match this.read_page(&span, timeout).boxed().await {
+                    Ok(page) => page,
+                    Err(error) => return Some((vec![Err(error)], None)),
+                };
+                let next = page.next.take();
+                let stored = page.rows.len();
+                let rows = this.merge_page(&span.tenant, page);
+                let rest = next.map(|from| Cursor {
+                    span: Span { from, ..span },
+                    wanted: wanted.saturating_sub(rows.len()),
+                    expired: expired + stored - rows.len(),
+                });
+                Some((rows, rest))
             }
         });
-        pages.flat_map(stream::iter).boxed()
+        pages.flat_map(stream::iter).take(wanted).boxed()
     }
 
     /// Returns the versions of a row on a majority, or none if no majority can read it.
@@ -115,8 +165,7 @@ impl Rows {
             Ok(merged.filter(|row| expiry(row).is_none_or(|expiry| now < expiry)))
         };
         let rows = page.rows.into_iter().filter_map(|(key, versions)| {
-            let bad_row =
-                |reason: String| self.error(Kind::BadRow, &Failure::bad_row(tenant, &key, &reason).to_string());
+            let bad_row = |reason: String| self.error(Kind::BadRow, &describe_row(tenant, &key, &reason));
             versions.and_then(merge).map_err(bad_row).transpose()
         });
         rows.collect()
@@ -134,7 +183,7 @@ impl Rows {
         for reply in gathered.replies.into_values() {
             let (found, end) = match reply {
                 Reply::Rows { rows, next } if next.as_ref().is_none_or(|next| *next > span.from) => (rows, next),
-                _ => return Err(self.error(Kind::Unavailable, "a replica's reply does not fit the request")),
+                _ => return Err(self.unexpected_reply()),
             };
             next = next.into_iter().chain(end).min();
             for version in found.into_iter().flatten() {
@@ -158,9 +207,8 @@ impl Rows {
             Some(_) => shard.need_for_key(from.ring_key()),
             None => shard.need_for_all_keys(),
         });
-        let needs: BTreeSet<_> = needs.collect();
-        let read = || Body::Read { tenant: tenant.clone(), from: from.clone(), until: until.clone(), limit: *limit };
-        Plan { bodies: needs.iter().flat_map(|need| need.disks()).map(|disk| (disk, read())).collect(), needs }
+        let read = Body::Read { tenant: tenant.clone(), from: from.clone(), until: until.clone(), limit: *limit };
+        Plan::for_all(needs.collect(), &read)
     }
 
     /// Returns the keys that lack a majority because replicas cannot read them, each with the reason.

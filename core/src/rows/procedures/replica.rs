@@ -1,5 +1,6 @@
 //! An instance's disk and the state that it has saved. All changes to either go through here.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -7,13 +8,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock, oneshot};
 
 use super::Host;
-use super::disk::Disk;
+use super::disk::{Disk, MAX_CONCURRENT};
+use super::pieces::Transfers;
 use crate::rows::Rule;
 use crate::rows::decisions::saved::Saved;
 use crate::rows::decisions::upkeep::Upkeep;
-use crate::rows::model::encoding::{AnyStore, Entry};
+use crate::rows::model::any_store::{AnyStore, Origin};
 use crate::rows::model::layout::DiskId;
-use crate::rows::model::message::Failure;
+use crate::rows::model::message::{Failure, TenantRows};
 use crate::rows::model::record::Stamp;
 use crate::rows::model::view::View;
 
@@ -25,6 +27,7 @@ pub(super) struct Replica {
     /// its check and its effect.
     changes: RwLock<()>,
     pub(super) state: Mutex<State>,
+    pub(super) transfers: Mutex<Transfers>,
     /// Notified when work may have become due or possible.
     pub(super) work_due: Notify,
 }
@@ -45,7 +48,8 @@ pub(super) struct State {
 
 impl Replica {
     pub(super) async fn open(host: Arc<dyn Host>, id: &str, store: Arc<dyn AnyStore>) -> Result<Arc<Self>, String> {
-        const REMEDY: &str = "remove the record but not the rows, which makes this a new disk";
+        const REMEDY: &str =
+            "make this a new disk: remove the record but not the rows, as DiskStore::open_restored does";
         let disk = Disk::new(host.clone(), store);
         let unreadable = |reason| format!("the store's record cannot be read: {reason}. You can {REMEDY}");
         let saved = match disk.load_record().await.map_err(|failure| failure.to_string())? {
@@ -70,8 +74,15 @@ impl Replica {
             rows_copied: 0,
             rows_removed: 0,
         };
-        let state = Mutex::new(state);
-        Ok(Arc::new(Self { host, id: id.to_owned(), disk, changes: RwLock::new(()), state, work_due: Notify::new() }))
+        Ok(Arc::new(Self {
+            host,
+            id: id.to_owned(),
+            disk,
+            changes: RwLock::new(()),
+            state: Mutex::new(state),
+            transfers: Mutex::default(),
+            work_due: Notify::new(),
+        }))
     }
 
     pub(super) fn saved(&self) -> Arc<Saved> {
@@ -100,9 +111,20 @@ impl Replica {
         Ok(())
     }
 
-    pub(super) async fn merge(&self, tenant: &str, rows: &[Entry]) -> Result<(), Failure> {
-        let _shared = self.changes.read().await;
-        self.disk.merge(tenant, rows).await
+    /// Merges rows in batches that fit the store's pace, between which a vote can be saved. If a row is refused, the
+    /// others are still stored.
+    pub(super) async fn merge(&self, parts: Vec<TenantRows>, origin: Origin) -> Result<(), Failure> {
+        let mut rest = VecDeque::from(parts);
+        let mut outcome = Ok(());
+        while !rest.is_empty() {
+            let batch = take_batch(&mut rest, self.disk.write_pace.rows());
+            let _shared = self.changes.read().await;
+            match self.disk.merge(batch, origin).await {
+                Err(failure) if failure.is_refusal() => outcome = Err(failure),
+                other => other?,
+            }
+        }
+        outcome
     }
 
     /// Saves a record, if it is later than the saved one.
@@ -172,4 +194,20 @@ impl Replica {
         self.host.spawn(task.boxed());
         result.await.unwrap_or_else(|_| Err(Failure::Unreachable("its runtime has ended".to_owned())))
     }
+}
+
+/// Takes the first `rows` rows, or those of the first [`MAX_CONCURRENT`] tenants.
+fn take_batch(parts: &mut VecDeque<TenantRows>, mut rows: usize) -> Vec<TenantRows> {
+    let mut batch = Vec::new();
+    while rows > 0
+        && batch.len() < MAX_CONCURRENT
+        && let Some(mut part) = parts.pop_front()
+    {
+        if part.rows.len() > rows {
+            parts.push_front(TenantRows { tenant: part.tenant.clone(), rows: part.rows.split_off(rows) });
+        }
+        rows -= part.rows.len();
+        batch.push(part);
+    }
+    batch
 }

@@ -1,20 +1,19 @@
 //! A replica's responses.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures_util::future::try_join_all;
 use serde_bytes::ByteBuf;
 
 use super::Rows;
+use super::disk::page_from;
 use super::exchange::decode;
 use super::replica::Replica;
-use super::walk::{MAX_PAGE_BYTES, MAX_PAGE_ROWS};
+use super::walk::MAX_PAGE_ROWS;
 use crate::rows::decisions::saved::{Saved, supersedes};
-use crate::rows::model::encoding::key_of;
-use crate::rows::model::message::{Body, Failure, Reply, Report, Request, Response, Version};
+use crate::rows::model::any_store::{Origin, Scan, Scanned};
+use crate::rows::model::encoding::Entry;
+use crate::rows::model::message::{Body, Failure, Reply, Report, Request, Response, Target, TenantRows};
 use crate::rows::model::record::Stamp;
-use crate::rows::model::row::RowKey;
 use crate::rows::model::view::View;
 
 impl Rows {
@@ -65,15 +64,27 @@ impl Rows {
     async fn respond(&self, replica: &Arc<Replica>, stamp: Option<Stamp>, body: Body) -> Result<Reply, Failure> {
         let view = || replica.view().ok_or(Failure::Behind);
         match body {
-            Body::Put { tenant, rows } => {
-                let merged = replica.merge(&tenant, &rows).await;
+            Body::Put { tenant, mut rows, holder } => {
+                let origin = if holder.is_some() { Origin::Copy } else { Origin::Client };
+                if let Some(holder) = holder.map(|id| Target::Instance(id.into())) {
+                    for row in &mut rows {
+                        self.complete(&*view()?, &holder, &tenant, row, None).await?;
+                    }
+                }
+                let merged = replica.merge(vec![TenantRows { tenant, rows }], origin).await;
                 if replica.stamp() != stamp {
                     replica.state.lock().upkeep.sweep.demand();
                 }
                 merged.map(|()| Reply::Done)
             }
-            Body::Read { tenant, from, until, limit } => replica.read(&tenant, &from, until.as_ref(), limit).await,
+            Body::Read { tenant, from, until, limit } => {
+                let scan = Scan { until, ..page_from(&tenant, from, limit.min(MAX_PAGE_ROWS)) };
+                let Scanned { mut rows, next, .. } = replica.disk.scan(scan).await?;
+                rows.iter_mut().flatten().for_each(Entry::fit_into_message);
+                Ok(Reply::Rows { rows, next })
+            }
             Body::Probe { has_missed_writes } => {
+                replica.transfers.lock().expire(self.now());
                 if has_missed_writes {
                     replica.state.lock().upkeep.repair.demand();
                     replica.work_due.notify_one();
@@ -96,13 +107,18 @@ impl Rows {
                 let page = replica.walk(&*view()?, &selection, from, None).await?;
                 Ok(Reply::Count { rows: page.rows(), next: page.next })
             }
-            Body::Confirm { tenant, salt, versions } => replica.lacking(&tenant, salt, versions).await,
+            Body::Confirm { tenant, salt, versions } => {
+                replica.disk.lacking(&tenant, salt, &versions).await.map(Reply::Lacking)
+            }
+            Body::Piece { row, transfer, offset } => replica.piece(&row, transfer, offset).await,
+            Body::Tenants { after } => replica.tenants(after.as_deref()).await.map(Reply::Tenants),
         }
     }
 
     fn report(&self, replica: &Replica) -> Report {
         let standing = self.host.standing();
         let store_failure = replica.disk.failure();
+        let lack_of_room = replica.disk.lack_of_room();
         let unreadable = replica.disk.unreadable();
         let mut state = replica.state.lock();
         let saved = state.saved.clone();
@@ -114,43 +130,14 @@ impl Rows {
             has_rows: state.upkeep.has_rows,
             lacks_copies: state.upkeep.repair.is_due(),
             has_swept: !state.upkeep.sweep.is_due(),
+            brings_rows: state.brings_rows,
             store_failure,
+            lack_of_room,
             unreadable,
             obstacle: state.obstacle.clone(),
             progress: state.upkeep.progress,
             dismissed: saved.dismissed.clone(),
             clock: self.host.now().unix,
         }
-    }
-}
-
-impl Replica {
-    async fn read(&self, tenant: &str, from: &RowKey, until: Option<&RowKey>, limit: usize) -> Result<Reply, Failure> {
-        let is_wanted = |key: &RowKey| until.is_none_or(|until| key < until);
-        let mut rows = Vec::new();
-        let mut next = None;
-        let mut bytes = 0;
-        for row in self.disk.scan(tenant, from, limit.clamp(1, MAX_PAGE_ROWS)).await? {
-            let key = key_of(&row);
-            if !is_wanted(key) || bytes >= MAX_PAGE_BYTES {
-                next = Some(key.clone());
-                break;
-            }
-            next = Some(key.successor());
-            bytes += key.as_bytes().len() + row.as_ref().map_or_else(|row| row.reason.len(), |row| row.bytes.len());
-            rows.push(row);
-        }
-        Ok(Reply::Rows { rows, next: next.filter(is_wanted) })
-    }
-
-    async fn lacking(&self, tenant: &str, salt: u64, versions: Vec<Version>) -> Result<Reply, Failure> {
-        let mut lacking = BTreeSet::new();
-        let stored = try_join_all(versions.iter().map(|version| self.disk.get(tenant, &version.key))).await?;
-        for (version, stored) in versions.into_iter().zip(stored) {
-            if stored.is_none_or(|stored| stored.digest(tenant, salt) != version.digest) {
-                lacking.insert(version.key);
-            }
-        }
-        Ok(Reply::Lacking(lacking))
     }
 }

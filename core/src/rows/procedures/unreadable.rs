@@ -8,8 +8,9 @@ use super::compare::PAGE_TIMEOUT;
 use super::disk::MAX_UNREADABLE;
 use super::exchange::id_of;
 use super::replica::Replica;
+use crate::rows::model::any_store::Origin;
 use crate::rows::model::layout::DiskId;
-use crate::rows::model::message::Failure;
+use crate::rows::model::message::{Failure, TenantRows, describe_row};
 use crate::rows::model::selection::Position;
 use crate::rows::model::view::View;
 
@@ -47,7 +48,7 @@ impl Unreadable {
         };
         let (at, disks) = self.0.iter().find(|(at, disks)| !is_safe(at, disks))?;
         let reason = format!("{} cannot read it, and it could be lost; write it again", id_of(view, *disks.first()?));
-        Some(Failure::bad_row(&at.tenant, &at.key, &reason).to_string())
+        Some(describe_row(&at.tenant, &at.key, &reason))
     }
 }
 
@@ -57,8 +58,8 @@ impl Rows {
         let keys = replica.disk.unreadable_keys();
         for at in &keys {
             // A row that cannot be restored stays in the report, and a failing disk reports itself.
-            let Ok(versions) = self.versions_of(at, PAGE_TIMEOUT).await else { return };
-            let _ = replica.merge(&at.tenant, &versions).await;
+            let Ok(rows) = self.versions_of(at, PAGE_TIMEOUT).await else { return };
+            let _ = replica.merge(vec![TenantRows { tenant: at.tenant.clone(), rows }], Origin::Copy).await;
         }
         // The disk may have had more than it remembers. A repair finds them.
         if keys.len() == MAX_UNREADABLE && replica.disk.unreadable_keys().len() < MAX_UNREADABLE {

@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::disk::page_from;
 use super::replica::Replica;
+use crate::rows::model::any_store::{Scan, Scanned};
 use crate::rows::model::encoding::{Entry, key_of};
 use crate::rows::model::message::{Failure, Page, TenantRows};
 use crate::rows::model::row::{RowKey, ScannedRow};
@@ -17,7 +19,7 @@ pub(super) const MAX_PAGE_ROWS: usize = 512;
 pub(super) const MAX_PAGE_BYTES: usize = 512 << 10;
 
 /// The number of rows or tenants for which one call asks the store.
-const SCAN_LIMIT: usize = 128;
+pub(super) const SCAN_LIMIT: usize = 128;
 
 /// The maximum number of scans for a page, which may find no selected row.
 const MAX_SCANS: usize = 128;
@@ -53,7 +55,7 @@ impl Filling {
                 return;
             }
         };
-        self.bytes += row.key.as_bytes().len() + row.bytes.len();
+        self.bytes += row.size();
         match self.page.tenants.last_mut() {
             Some(last) if last.tenant == tenant => last.rows.push(row),
             _ => self.page.tenants.push(TenantRows { tenant: tenant.to_owned(), rows: vec![row] }),
@@ -85,15 +87,12 @@ impl Replica {
                 break;
             }
             let shards = view.shards(&at.tenant);
-            let rows = match selection.may_have_keys(&shards) {
-                true => self.disk.scan(&at.tenant, &at.key, SCAN_LIMIT).await?,
-                false => Vec::new(),
+            let scan = Scan { needs_expiry: true, ..page_from(&at.tenant, at.key.clone(), SCAN_LIMIT) };
+            let Scanned { rows, next, .. } = match selection.may_have_keys(&shards) {
+                true => self.disk.scan(scan).await?,
+                false => Scanned::default(),
             };
-            let mut next_key = rows.last().map(|last| key_of(last).successor());
-            // Finding the next selected range costs more than reading the rest of a small tenant.
-            if rows.len() >= SCAN_LIMIT {
-                next_key = next_key.and_then(|key| selection.first_key(view, &shards, key));
-            }
+            let next_key = next.and_then(|key| selection.first_key(view, &shards, key));
             for row in rows.into_iter().filter(|row| selection.has_key(&shards, key_of(row).ring_key())) {
                 at.key.clone_from(key_of(&row));
                 if is_past(&at) || filling.is_full() {

@@ -10,6 +10,7 @@ use futures_util::future::{Either, select};
 use super::Rows;
 use super::compare::Purpose;
 use super::replica::Replica;
+use super::sweep::Scope;
 use crate::backoff::Backoff;
 use crate::rows::Rule;
 use crate::rows::decisions::plan::is_complete;
@@ -85,9 +86,15 @@ impl Rows {
             outcome = outcome.and(self.repair(replica, view).await);
         }
         let sweep = upkeep().sweep;
-        if sweep.is_due() && (is_complete(&survey, record) || self.host.omits(Rule::Confirm)) {
-            let swept = self.sweep(replica, view).await;
+        // A full disk may have to remove its moved rows before it can get those that it lacks.
+        let needs_room = record.pending.is_none() && replica.disk.lack_of_room().is_some();
+        if sweep.is_due() && (is_complete(&survey, record) || needs_room || self.host.omits(Rule::Confirm)) {
+            let swept = self.sweep(replica, view, Scope::All).await;
             outcome = outcome.and(swept.map(|()| replica.state.lock().upkeep.sweep.finish(sweep)));
+        }
+        // Expired rows need no confirmation, so they do not wait for a member that is missing.
+        if is_background && upkeep().sweep.is_due() {
+            outcome = outcome.and(self.sweep(replica, view, Scope::Expired).await);
         }
         if (replica.disk.take_need_for_repair() || repairs) && record.is_open {
             self.restore_unreadable(replica).await;

@@ -13,7 +13,7 @@ use super::walk::MAX_PAGE_BYTES;
 use crate::rows::model::encoding::{Entry, MAX_NAME, MAX_ROW};
 use crate::rows::model::error::{RowsError, RowsErrorKind as Kind};
 use crate::rows::model::layout::DiskId;
-use crate::rows::model::message::{Body, Failure};
+use crate::rows::model::message::{Body, Failure, describe_row};
 use crate::rows::model::row::{Row, ScannedRow};
 use crate::rows::model::view::View;
 
@@ -40,16 +40,19 @@ impl Rows {
         let this = self.clone();
         let put = async move {
             let deadline = this.deadline(timeout);
-            let bad_row = |key, reason| this.error(Kind::BadRow, &Failure::bad_row(&tenant, key, reason).to_string());
+            let bad_row =
+                |key, reason: &str| this.error(Kind::BadRow, &describe_row(&tenant, key, reason)).of_invalid_request();
             let rows = rows.as_ref().map_err(|row| bad_row(&row.key, &row.reason))?;
             if let Some(row) = rows.iter().find(|row| row.key.as_bytes().len().max(tenant.len()) > MAX_NAME) {
-                return Err(bad_row(&row.key, "a key and a tenant's name may each have 1,024 bytes"));
+                let sizes = format!("{} with its hash, and the name {}", row.key.as_bytes().len(), tenant.len());
+                let reason = format!("a key and a tenant's name may each have 1,024 bytes; the key has {sizes}");
+                return Err(bad_row(&row.key, &reason));
             }
             let mut rest = rows.as_slice();
             while !rest.is_empty() {
                 let mut bytes = 0;
                 let fits = |row: &&Entry| {
-                    bytes += row.key.as_bytes().len() + row.bytes.len();
+                    bytes += row.size();
                     bytes <= MAX_PAGE_BYTES
                 };
                 let (page, later) = rest.split_at(rest.iter().take_while(fits).count().max(1));
@@ -62,6 +65,13 @@ impl Rows {
     }
 
     async fn put_page(self: &Arc<Self>, tenant: &str, rows: &[Entry], deadline: Instant) -> Result<(), RowsError> {
+        if self.lack_of_room(tenant, rows).is_some() {
+            // The disks may have room again.
+            self.within(self.time_until(deadline), self.next_survey()).await;
+            if let Some(lack) = self.lack_of_room(tenant, rows) {
+                return Err(self.error(Kind::Unavailable, &lack));
+            }
+        }
         let mut gathered = self.gather(deadline, &|view| self.plan_put(view, tenant, rows), &|_| false).await?;
         let error = gathered.error.take();
         self.host.spawn(self.clone().finish_put(gathered).boxed());
@@ -79,13 +89,22 @@ impl Rows {
                 plan.needs.insert(need);
             }
             for disk in replicas {
-                let empty = || Body::Put { tenant: tenant.to_owned(), rows: Vec::new() };
+                let empty = || Body::Put { tenant: tenant.to_owned(), rows: Vec::new(), holder: None };
                 if let Body::Put { rows, .. } = plan.bodies.entry(disk).or_insert_with(empty) {
                     rows.push(row.clone());
                 }
             }
         }
         plan
+    }
+
+    /// Returns why the last survey forbids a put. `Survey::full_domains` has the reason for that rule.
+    fn lack_of_room(&self, tenant: &str, rows: &[Entry]) -> Option<String> {
+        let survey = self.survey();
+        survey.reports.values().find(|report| report.lack_of_room.is_some())?;
+        let view = self.view()?;
+        self.plan_put(&view, tenant, rows).bodies.keys().find_map(|disk| survey.lack_of_room(*disk))?;
+        survey.full_domains()
     }
 
     /// Waits for the remaining replicas. Those that failed are told only then, so that their repair finds the rows.

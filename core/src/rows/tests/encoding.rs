@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::ring::key_hash;
-use crate::rows::model::encoding::{AnyStore as _, Entry, MAX_ROW, Typed};
+use crate::rows::model::any_store::Origin;
+use crate::rows::model::encoding::{Entry, MAX_ROW};
 use crate::rows::model::message::Failure;
 use crate::rows::model::row::{Row, RowKey, RowStore, ScannedRow};
 
@@ -96,8 +97,9 @@ impl RowStore for Merged {
 /// Stores an entry together with a good one. Returns the reason why the first is refused.
 fn refusal_of(first: Entry) -> Option<String> {
     let merged = Arc::default();
-    let rows = [first, entry(&[("name", json!("alice"))])];
-    let outcome = Typed(Merged(Arc::clone(&merged))).merge("shop", &rows).now_or_never().unwrap();
+    let rows = vec![first, entry(&[("name", json!("alice"))])];
+    let store = Merged(Arc::clone(&merged)).into_any_store();
+    let outcome = store.merge("shop", rows, Origin::Client).now_or_never().unwrap();
     assert_eq!(merged.lock().len(), if outcome.is_ok() { 2 } else { 1 });
     outcome.err().inspect(|failure| assert!(matches!(failure, Failure::BadRow(_)))).map(|failure| failure.to_string())
 }
@@ -165,4 +167,12 @@ proptest! {
         prop_assert_ne!(row.digest("shop", 1), row.digest("shop", 2));
         prop_assert!(refusal_of(row).is_some());
     }
+}
+
+#[test]
+fn a_key_shows_its_group_and_a_binary_name() {
+    assert_eq!(RowKey::new("ann").to_string(), r#""ann""#);
+    assert_eq!(RowKey::in_group("ann", "draft").to_string(), r#""draft" in group "ann""#);
+    assert_eq!(RowKey::in_group("ann", 7_u16.to_be_bytes()).to_string(), r#"0x0007 in group "ann""#);
+    assert_eq!(RowKey::new([b'a', 0xfe, b'b']).to_string(), "0x61fe62");
 }

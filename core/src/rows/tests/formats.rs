@@ -132,7 +132,10 @@ fn requests_keep_their_bytes() {
     let versions = vec![Version { key: key(), digest: 5 }];
     assert_message("record", &full_record());
     for (name, body) in [
-        ("put", Body::Put { tenant: text("shop"), rows: vec![entry()] }),
+        ("put", Body::Put { tenant: text("shop"), rows: vec![entry()], holder: None }),
+        ("deliver", Body::Put { tenant: text("shop"), rows: vec![entry()], holder: Some(text("b1")) }),
+        ("piece", Body::Piece { row: position(), transfer: 4, offset: 5 }),
+        ("tenants", Body::Tenants { after: Some(text("shop")) }),
         ("read", Body::Read { tenant: text("shop"), from: key(), until: Some(key().successor()), limit: 1 }),
         ("probe", Body::Probe { has_missed_writes: true }),
         ("dismiss", Body::Dismiss([source].into())),
@@ -173,6 +176,10 @@ fn responses_keep_their_bytes() {
         ("differences", Ok(Reply::Differences(Page { tenants, unreadable: vec![position()], next: Some(position()) }))),
         ("count", Ok(Reply::Count { rows: 9, next: None })),
         ("lacking", Ok(Reply::Lacking([key()].into()))),
+        ("piece", Ok(Reply::Piece { bytes: ByteBuf::from([2]), is_last: true })),
+        ("tenants", Ok(Reply::Tenants(vec![text("shop")]))),
+        ("too-large", Err(Failure::TooLarge(text("grown")))),
+        ("no-room", Err(Failure::NoRoom(text("full")))),
         ("unreachable", Err(Failure::Unreachable(text("closed")))),
         ("store", Err(Failure::Store(text("full")))),
         ("bad-row", Err(Failure::BadRow(text("torn")))),

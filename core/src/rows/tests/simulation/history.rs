@@ -13,10 +13,10 @@ use super::store::{Counter, Store, Volume};
 use super::world::{Chance, Process, World};
 use crate::ring::Placement;
 use crate::rows::Rule;
-use crate::rows::model::encoding::Typed;
 use crate::rows::model::layout::Replication;
 use crate::rows::model::record::{Record, Stamp};
 use crate::rows::model::row::Row as _;
+use crate::rows::model::row::RowStore as _;
 use crate::rows::procedures::{Rows, Settings};
 use crate::rows_status::{RowsHealth, ShardSizes};
 
@@ -121,7 +121,7 @@ impl History {
         let world = self.world.clone();
         process.clone().run(async move {
             let rows = match is_instance {
-                true => Rows::instance(process.clone(), settings, id, Arc::new(Typed(store))).await,
+                true => Rows::instance(process.clone(), settings, id, store.into_any_store()).await,
                 false => Ok(Rows::gateway(process.clone(), settings)),
             };
             let Ok(rows) = rows else { return world.crash(id) };
