@@ -1,8 +1,8 @@
 //! The routes for clients and operators. Each needs the [`Service`] as its application data.
 
-use actix_web::error::{ErrorBadRequest, ErrorServiceUnavailable, ErrorUnprocessableEntity};
+use actix_web::error::{ErrorBadRequest, ErrorServiceUnavailable};
 use actix_web::{Error, HttpResponse, Result, delete, get, post, put, web};
-use annulus::rows::{RowsError, RowsErrorKind};
+use annulus::rows::RowsError;
 use futures_util::TryStreamExt as _;
 
 use crate::line::Line;
@@ -83,8 +83,5 @@ async fn cancel_removal(service: web::Data<Service>) -> HttpResponse {
 }
 
 fn http_error(error: RowsError) -> Error {
-    match error.kind() {
-        RowsErrorKind::BadRow => ErrorUnprocessableEntity(error),
-        _ => ErrorServiceUnavailable(error),
-    }
+    if error.is_invalid_request() { ErrorBadRequest(error) } else { ErrorServiceUnavailable(error) }
 }

@@ -4,4 +4,3 @@ pub mod http;
 pub mod import;
 pub mod line;
 pub mod replication;
-pub mod store;

@@ -8,10 +8,8 @@ use annulus::Config;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::{Parser, ValueEnum};
 use ingester::http;
-use ingester::import::import_log;
-use ingester::line::Line;
+use ingester::import::open_store;
 use ingester::replication;
-use ingester::store::Store;
 use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
@@ -55,7 +53,7 @@ struct Arguments {
     /// The directory in which each process has a folder.
     #[arg(long, default_value = "ingester-data")]
     data: PathBuf,
-    /// The ingester's file comes from a backup or another ingester. It keeps its lines, and joins as a new disk.
+    /// The ingester's folder comes from a backup or another ingester. It keeps its lines, and joins as a new disk.
     #[arg(long)]
     restored: bool,
 }
@@ -83,15 +81,6 @@ impl Arguments {
         config.memberlist.join_members.clone_from(&self.join);
         Ok(config)
     }
-
-    async fn open_store(&self) -> Result<Store<Line>> {
-        let store = Store::open(&self.folder().join("lines.redb"))?;
-        import_log(&self.folder().join("log"), &store).await.context("cannot import the file `log`")?;
-        if self.restored {
-            store.remove_record().await?;
-        }
-        Ok(store)
-    }
 }
 
 #[actix_web::main]
@@ -103,7 +92,7 @@ async fn main() -> Result<()> {
     std::fs::create_dir_all(arguments.folder()).context("cannot create the data directory")?;
 
     let store = match arguments.role {
-        Role::Ingester => Some(arguments.open_store().await?),
+        Role::Ingester => Some(open_store(&arguments.folder(), arguments.restored).await?),
         Role::Distributor | Role::Querier => None,
     };
     let service = web::Data::new(replication::start(arguments.node_config()?, store).await?);

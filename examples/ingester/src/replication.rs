@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use annulus::config::RingConfig;
-use annulus::rows::Replicated;
+use annulus::rows::{DiskStore, Replicated};
 use annulus::{Config, Node, RingHandle};
 use anyhow::{Context as _, Result};
 
 use crate::line::Line;
-use crate::store::Store;
 
 /// The ring's name.
 pub const RING: &str = "ingester";
@@ -28,7 +27,7 @@ pub struct Service {
 }
 
 /// Starts an ingester, or without a store a gateway: a distributor or a querier.
-pub async fn start(mut config: Config, store: Option<Store<Line>>) -> Result<Service> {
+pub async fn start(mut config: Config, store: Option<DiskStore<Line>>) -> Result<Service> {
     let mut ring = config.ring(RING).cloned().unwrap_or_else(|| RingConfig::named(RING));
     ring.join = store.is_some();
     ring.zone_awareness_enabled = true;

@@ -1,25 +1,24 @@
-//! Checks that the service starts from the disks that each release wrote, in virtual time.
+//! Checks that the service starts from the disks that 0.2.0 wrote.
 //!
 //! The repository's `tests/releases/COMMIT/ingester` holds the file `lines.redb` of three ingesters.
 
 #![allow(clippy::unwrap_used)]
 
 use std::cell::OnceCell;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use annulus::rows::{Replicated, Row as _, RowKey, RowStore as _, ShardSizes};
-use annulus::testing::{Cluster, RING};
-use annulus_testkit::checks::releases::{recording, released};
-use flate2::Compression;
-use flate2::read::{GzDecoder, GzEncoder};
+use annulus::rows::{Replicated, Row as _, RowKey, RowStore as _};
+use annulus::testing::{Cluster, RING, Volume};
+use annulus_testkit::checks::releases::released;
+use flate2::read::GzDecoder;
 use futures_util::TryStreamExt as _;
+use ingester::import::{import_redb, open_store};
 use ingester::line::Line;
 use ingester::replication::ROWS;
-use ingester::store::Store;
 use tempfile::TempDir;
 
 const INGESTERS: usize = 3;
@@ -34,12 +33,12 @@ fn lines(tenant: &str) -> Vec<Line> {
     lines
 }
 
-fn disk(directory: &Path, number: usize) -> PathBuf {
-    directory.join(format!("{number}.redb"))
-}
-
-fn packed_disk(fixture: &Path, number: usize) -> PathBuf {
-    disk(fixture, number).with_added_extension("gz")
+/// Returns a folder with the file of an ingester.
+fn unpack(fixture: &Path, number: usize) -> TempDir {
+    let folder = TempDir::new().unwrap();
+    let mut unpacked = GzDecoder::new(File::open(fixture.join(format!("{number}.redb.gz"))).unwrap());
+    io::copy(&mut unpacked, &mut File::create(folder.path().join("lines.redb")).unwrap()).unwrap();
+    folder
 }
 
 /// Ingesters in three zones, which do not found a layout by themselves.
@@ -49,7 +48,7 @@ struct Fleet {
 }
 
 impl Fleet {
-    fn start(directory: &Path) -> Self {
+    fn start(volumes: [Volume; INGESTERS]) -> Self {
         let builder = Cluster::builder(0).without_sockets().configure(|number, config| {
             config.node.zone = format!("zone-{number}");
             config.rings[0].zone_awareness_enabled = true;
@@ -57,11 +56,10 @@ impl Fleet {
             config.memberlist.encryption_keys = vec!["AAECAwQFBgcICQoLDA0ODw==".into()];
         });
         let builder = builder.build_with(|_, node| node.like_production().replicated_rows(RING, ROWS));
-        let directory = directory.to_owned();
         let started = Rc::new(OnceCell::new());
         let first = started.clone();
         let builder = builder.service(move |node, host| {
-            let store = Store::<Line>::open(&disk(&directory, host.number())).unwrap();
+            let store = volumes[host.number()].store::<Line>();
             let first = first.clone();
             async move {
                 let lines = Replicated::builder(&node.ring(RING).unwrap(), ROWS).start(store).await.unwrap();
@@ -77,47 +75,41 @@ impl Fleet {
     }
 }
 
-fn record(fixture: &Path) {
-    let directory = TempDir::new().unwrap();
-    let fleet = Fleet::start(directory.path());
-    fleet.cluster.run(fleet.lines.found(ShardSizes::default())).unwrap();
-    for tenant in TENANTS {
-        fleet.cluster.run(fleet.lines.tenant(tenant).put(&lines(tenant))).unwrap();
-    }
-    fleet.cluster.advance(MINUTE);
-    drop(fleet);
-
-    fs::create_dir_all(fixture).unwrap();
-    for number in 0..INGESTERS {
-        let mut packed = GzEncoder::new(File::open(disk(directory.path(), number)).unwrap(), Compression::best());
-        io::copy(&mut packed, &mut File::create(packed_disk(fixture, number)).unwrap()).unwrap();
+#[tokio::test]
+async fn a_released_disk_is_imported_whole_and_replaces_the_record_of_an_earlier_import() {
+    for fixture in released("ingester") {
+        let folder = unpack(&fixture, 0);
+        let file = folder.path().join("lines.redb");
+        let record = import_redb(&file, &Volume::default().store()).await.unwrap();
+        assert!(record.is_some());
+        for is_restored in [false, true, false] {
+            drop(open_store(folder.path(), is_restored).await.unwrap());
+            assert!(!file.exists());
+            let store = open_store(folder.path(), false).await.unwrap();
+            assert_eq!(store.load_record().await.unwrap(), record.clone().filter(|_| !is_restored));
+            for tenant in TENANTS {
+                let all = store.scan(tenant, &RowKey::default(), usize::MAX).await.unwrap();
+                assert_eq!(all, Vec::from_iter(lines(tenant).into_iter().map(Ok)));
+            }
+            store.save_record(b"later".to_vec()).await.unwrap();
+            std::fs::rename(file.with_added_extension("imported"), &file).unwrap();
+        }
     }
 }
 
 #[test]
 fn released_disks_keep_their_lines_and_need_no_founding() {
-    if let Some(fixture) = recording("ingester") {
-        record(&fixture);
-    }
     for fixture in released("ingester") {
-        let directory = TempDir::new().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        for number in 0..INGESTERS {
-            let file = disk(directory.path(), number);
-            let mut unpacked = GzDecoder::new(File::open(packed_disk(&fixture, number)).unwrap());
-            io::copy(&mut unpacked, &mut File::create(&file).unwrap()).unwrap();
-            let store = Store::<Line>::open(&file).unwrap();
-            for tenant in TENANTS {
-                for line in lines(tenant) {
-                    let found = runtime.block_on(store.scan(tenant, &line.key(), 1)).unwrap();
-                    assert_eq!(found, [Ok(line)], "the key of a line has changed");
-                }
-                let all = runtime.block_on(store.scan(tenant, &RowKey::default(), usize::MAX)).unwrap();
-                assert_eq!(all.len(), lines(tenant).len());
-            }
-        }
-
-        let fleet = Fleet::start(directory.path());
+        let volumes = std::array::from_fn(|number| {
+            let volume = Volume::default();
+            let store = volume.store();
+            let folder = unpack(&fixture, number);
+            let record = runtime.block_on(import_redb(&folder.path().join("lines.redb"), &store)).unwrap();
+            runtime.block_on(store.save_record(record.unwrap())).unwrap();
+            volume
+        });
+        let fleet = Fleet::start(volumes);
         for tenant in TENANTS {
             let found: Vec<Line> = fleet.cluster.run(fleet.lines.tenant(tenant).scan().try_collect()).unwrap();
             assert_eq!(found, lines(tenant));

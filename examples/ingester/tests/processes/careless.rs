@@ -23,7 +23,7 @@ impl Fleet {
     }
 
     /// Waits until the layout has exactly these members, and every line has its copies.
-    async fn until_healthy(&self, ingesters: &[&str]) {
+    pub(crate) async fn until_healthy(&self, ingesters: &[&str]) {
         let is_healthy = |status: &RowsStatus| {
             let ids: Vec<&str> = status.members.iter().map(|member| member.id.as_str()).collect();
             status.health == RowsHealth::Healthy && status.change.is_none() && ids == ingesters

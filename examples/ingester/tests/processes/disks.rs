@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::process::Command;
 
-use annulus::rows::{RowKey, RowStore as _};
+use annulus::rows::{DiskStore, RowKey, RowStore as _};
 use anyhow::{Result, ensure};
 use ingester::line::Line;
-use ingester::store::Store;
 use serde_json::json;
 
 use crate::clients::TENANTS;
@@ -36,11 +36,13 @@ impl Fleet {
         fs::remove_dir_all(self.path(ingester)).unwrap();
     }
 
-    /// Reads a copy of a running ingester's file, because a restart would repair it. Can fail during a write.
+    /// Reads a copy of a running ingester's store, because a restart would repair it. Can fail during a write.
     pub(crate) async fn lines_on(&self, ingester: &str) -> Result<Vec<Line>> {
-        let copy = self.path("copy.redb");
-        fs::copy(self.path(ingester).join("lines.redb"), &copy)?;
-        let store = Store::<Line>::open(&copy)?;
+        let copy = tempfile::tempdir()?;
+        ensure!(
+            Command::new("cp").arg("-R").arg(self.path(ingester).join("lines/.")).arg(copy.path()).status()?.success()
+        );
+        let store = DiskStore::<Line>::open_restored(copy.path())?;
         let mut lines = Vec::new();
         for tenant in TENANTS {
             lines.extend(store.scan(tenant, &RowKey::default(), usize::MAX).await?.into_iter().map(Result::unwrap));

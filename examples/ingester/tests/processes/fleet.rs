@@ -25,14 +25,15 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 pub(crate) const FIRST: [&str; 5] = ["a-1", "b-1", "c-1", DISTRIBUTOR, QUERIER];
 
 /// Returns the command that runs a process.
-type Program = fn(&Clients, &str) -> Command;
+pub(crate) type Program = fn(&Clients, &str) -> Command;
 
 pub(crate) struct Fleet {
     pub(crate) clients: Arc<Clients>,
     /// The clients' tasks, which end only by a panic.
     pub(crate) tasks: Vec<JoinHandle<()>>,
     pub(crate) processes: BTreeMap<&'static str, ChildGuard>,
-    program: Program,
+    /// Runs the processes that start from now on.
+    pub(crate) program: Program,
     directory: TempDir,
 }
 
@@ -46,7 +47,12 @@ pub(crate) fn seeds(clients: &Clients) -> String {
 
 /// Returns the example's own command.
 pub(crate) fn example(clients: &Clients, process: &str) -> Command {
-    let mut command = clean_command(env!("CARGO_BIN_EXE_ingester"));
+    command_of(env!("CARGO_BIN_EXE_ingester"), clients, process)
+}
+
+/// Returns the command for a build of the example.
+pub(crate) fn command_of(program: &str, clients: &Clients, process: &str) -> Command {
+    let mut command = clean_command(program);
     if is_ingester(process) {
         command.args(["ingester", process, "--zone", &process[..1]]);
         command.args(["--address", &clients.address(process, Port::Messages)]);

@@ -10,3 +10,4 @@ mod clients;
 mod disks;
 mod fleet;
 mod migration;
+mod upgrade;

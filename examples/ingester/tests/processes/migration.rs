@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use actix_web::error::ErrorServiceUnavailable;
 use actix_web::{App, HttpServer, post, web};
+use annulus::rows::DiskStore;
 use annulus::sharding::ShardRouter;
 use annulus::{Config, key_hash};
 use annulus_testkit::child_process::clean_command;
 use ingester::replication::{self, Service};
-use ingester::store::Store;
 use reqwest::Method;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
@@ -61,7 +61,7 @@ async fn ingester_with_sharded_actors() {
     let loader = settings.lines().fold(Config::loader().file("annulus.yaml"), |loader, setting| loader.set(setting));
     let config = loader.load().unwrap().config;
     std::fs::create_dir_all(&config.node.data_dir).unwrap();
-    let store = Store::open(format!("{}/lines.redb", config.node.data_dir).as_ref()).unwrap();
+    let store = DiskStore::open(format!("{}/lines", config.node.data_dir)).unwrap();
     let service = web::Data::new(replication::start(config, Some(store)).await.unwrap());
     let Service { node, ring, .. } = Service::clone(&service);
     let words = web::Data::new(wordcount::start(ring).await.unwrap());

@@ -3,22 +3,20 @@
 use std::fs;
 
 use annulus::key_hash;
-use annulus::rows::{Row as _, RowKey, RowStore as _};
-use ingester::import::import_log;
+use annulus::rows::{DiskStore, Row as _, RowKey, RowStore as _};
+use ingester::import::open_store;
 use ingester::line::Line;
-use ingester::store::Store;
 
-/// A crash has cut the last entry short.
+/// The last line lacks its newline.
 const LOG: &str = r#"{"tenant":"shop","lines":[{"time":1,"stream":"web","text":"b"},{"time":1,"stream":"web","text":"a"}]}
 {"tenant":"bank","lines":[{"time":3,"stream":"","text":"é\n"}]}
-{"tenant":"shop","lines":[{"time":2,"stream":"db","text":"a"}]}
-{"tenant":"shop","lines":[{"time":4,"str"#;
+{"tenant":"shop","lines":[{"time":2,"stream":"db","text":"a"}]}"#;
 
 fn line(time: u64, stream: &str, text: &str) -> Line {
     Line { time, stream: stream.to_owned(), text: text.to_owned() }
 }
 
-async fn lines(store: &Store<Line>, tenant: &str) -> Vec<Line> {
+async fn lines(store: &DiskStore<Line>, tenant: &str) -> Vec<Line> {
     let rows = store.scan(tenant, &RowKey::default(), 10).await.unwrap();
     let mut lines: Vec<Line> = rows.into_iter().map(Result::unwrap).collect();
     lines.sort();
@@ -30,14 +28,14 @@ async fn a_log_is_imported_whole_and_once() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("log");
     fs::write(&log, LOG).unwrap();
-    let store = Store::open(&directory.path().join("store")).unwrap();
-    import_log(&log, &store).await.unwrap();
+    let store = open_store(directory.path(), false).await.unwrap();
     assert_eq!(lines(&store, "shop").await, [line(1, "web", "a"), line(1, "web", "b"), line(2, "db", "a")]);
     assert_eq!(lines(&store, "bank").await, [line(3, "", "é\n")]);
     assert_eq!(fs::read_to_string(directory.path().join("log.imported")).unwrap(), LOG);
 
     store.remove("bank", vec![line(3, "", "é\n").key()]).await.unwrap();
-    import_log(&log, &store).await.unwrap();
+    drop(store);
+    let store = open_store(directory.path(), false).await.unwrap();
     assert_eq!(store.tenants("", 10).await.unwrap(), ["shop"]);
 }
 
@@ -45,10 +43,11 @@ async fn a_log_is_imported_whole_and_once() {
 async fn a_damaged_log_is_refused_and_kept() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("log");
-    fs::write(&log, format!("damage\n{LOG}")).unwrap();
-    let store = Store::open(&directory.path().join("store")).unwrap();
-    import_log(&log, &store).await.unwrap_err();
-    assert!(log.exists());
+    for (text, line) in [(format!("damage\n{LOG}"), "line 1"), (format!("{LOG}\n{{\"tenant\":\"sh"), "line 4")] {
+        fs::write(&log, text).unwrap();
+        let error = format!("{:#}", open_store(directory.path(), false).await.unwrap_err());
+        assert!(error.contains(line) && log.exists(), "{error}");
+    }
 }
 
 /// A ported fleet therefore finds its rows in place.
