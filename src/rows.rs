@@ -69,8 +69,8 @@
 //! - A written row has at most 1 MiB as CBOR. The included store refuses a put that would merge it to more than 4 MiB.
 //!   A key and a tenant's name each have at most 1,024 bytes.
 //! - No guarantee covers a row after its [expiry](Row::expires_at).
-//! - A record that is restored from a backup, or cloned to another disk, voids the guarantees. Restore only the rows, as
-//!   `DiskStore::open_restored` does.
+//! - A record that is restored from a backup, or cloned to another disk, voids the guarantees. Restore only the rows,
+//!   as `DiskStore::open_restored` does.
 //! - The ring's own lookups run ahead of the layout, so they do not show which instances have a row.
 //! - In gossip, a node without a record is not ready until it has reached a seed, whatever `ready_without_seeds` is.
 //!   The exception is a node whose only seed is itself, or that has none. It cannot tell its fleet from a new one until

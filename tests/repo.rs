@@ -88,7 +88,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("node", &["actors", "transport", "stores", "env", "histogram", "config", CORE]),
             ("sharding", &["node", "actors", "stores", "env", "config", CORE]),
             ("instances", &["node", "actors"]),
-            ("rows", &["instances", "node", "actors", CORE]),
+            ("rows", &["instances", "node", "actors", "config", CORE]),
             ("routing", &["node", "env", "sharding", "actors", "connector", "tls", CORE]),
             ("testing", &["node", "transport", "stores", "env", "config", CORE]),
             ("http", &["node", "sharding", "actors", "transport", "stores", "env", "config", "tls", "connector", CORE]),
@@ -252,7 +252,7 @@ fn the_folders_of_the_migration_import_in_one_direction() {
 
 #[test]
 fn the_folders_of_replicated_rows_import_in_one_direction() {
-    let imports = check_order("core/src", "rows", &["model", "decisions", "procedures"]);
+    let imports = check_order("core/src", "rows", &["model", "store", "decisions", "procedures"]);
     assert!(imports > 30, "only {imports} imports were found: the import scanner is probably broken");
 }
 

@@ -15,8 +15,8 @@ fn journals(database: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Makes the recovery read what is on the disk, in case a process has ended before it could record a failed commit.
 ///
-/// After a failed sync, Linux keeps the unwritten pages in its cache, and no later sync writes them. A recovery from the
-/// cache would accept that commit, and add others behind a hole that the next reboot reveals.
+/// After a failed sync, Linux keeps the unwritten pages in its cache, and no later sync writes them. A recovery from
+/// the cache would accept that commit, and add others behind a hole that the next reboot reveals.
 pub(super) fn drop_cache(database: &Path) -> io::Result<()> {
     for path in journals(database)? {
         let file = File::options().write(true).open(path)?;

@@ -40,6 +40,7 @@ fn private_tmpfs(mebibytes: u64) -> Option<PathBuf> {
     match with_mounts(&mounts, directory.path()) {
         Some(mut command) => {
             command.arg(std::env::current_exe().unwrap());
+            command.envs(std::env::vars().filter(|(name, _)| name == "ANNULUS_SOAK"));
             assert!(this_test(&mut command, directory.path()).status().unwrap().success());
         }
         None => skip_or_fail("mount namespaces are not available"),

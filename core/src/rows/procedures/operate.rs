@@ -29,7 +29,8 @@ impl Rows {
     /// Founds the first layout, unless one exists, and waits until it serves requests.
     ///
     /// # Errors
-    /// Fails if an instance does not respond, there are fewer domains than replicas, or the existing layout has no quorum.
+    /// Fails if an instance does not respond, there are fewer domains than replicas, or a layout exists but has no
+    /// quorum.
     pub async fn found(&self, shard_sizes: ShardSizes) -> Result<(), RowsError> {
         let mut wait = self.wait();
         let mut survey = wait.first().await?;

@@ -1,8 +1,8 @@
 //! The keys in the tables. This is a stored format.
 //!
 //! A row's key is its tenant's name with 1 added to each byte, a zero, and its [`RowKey`]. That keeps the order of the
-//! names, because UTF-8 has no byte above 0xf4. The first four bits of the `RowKey` choose the table, so a tenant's rows
-//! are in order across the tables.
+//! names, because UTF-8 has no byte above 0xf4. The first four bits of the `RowKey` choose the table, so a tenant's
+//! rows are in order across the tables.
 
 use super::{Slot, TABLES};
 use crate::rows::model::row::RowKey;
