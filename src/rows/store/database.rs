@@ -185,7 +185,7 @@ impl Database {
         Some(index)
     }
 
-    /// Writes a table anew, without its obsolete rows. Reads and commits continue meanwhile.
+    /// Rewrites a table without its obsolete rows. Reads and commits continue during the rewrite.
     pub(super) fn rewrite(&self, index: usize) -> io::Result<()> {
         let table = &self.tables[index];
         table.flush(true).and_then(|()| Ok(table.tree.major_compact(FILE_BYTES, SeqNo::MAX)?)).map_err(io_error)?;
