@@ -10,6 +10,7 @@ use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
+use crate::fleet::Pair;
 use crate::load::Client;
 
 #[derive(Message)]
@@ -18,6 +19,18 @@ struct PutRequest {
     key: String,
     #[prost(string, tag = "2")]
     value: String,
+}
+
+#[derive(Message)]
+struct TxnRequest {
+    #[prost(message, repeated, tag = "2")]
+    success: Vec<RequestOp>,
+}
+
+#[derive(Message)]
+struct RequestOp {
+    #[prost(message, optional, tag = "2")]
+    request_put: Option<PutRequest>,
 }
 
 /// Without the field `serializable`, a read is linearizable.
@@ -56,6 +69,15 @@ impl Client for EtcdClient {
         let path = "/etcdserverpb.KV/Put".parse()?;
         self.0.ready().await?;
         self.0.unary(request, path, ProstCodec::<PutRequest, ()>::default()).await?;
+        Ok(())
+    }
+
+    async fn write_all(&mut self, pairs: Vec<Pair>) -> Result<()> {
+        let put = |Pair { key, value }| RequestOp { request_put: Some(PutRequest { key, value }) };
+        let request = Request::new(TxnRequest { success: pairs.into_iter().map(put).collect() });
+        let path = "/etcdserverpb.KV/Txn".parse()?;
+        self.0.ready().await?;
+        self.0.unary(request, path, ProstCodec::<TxnRequest, ()>::default()).await?;
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use serde_json::json;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
-use crate::load::{Client, value};
+use crate::load::Client;
 
 const RING: &str = "store";
 const ROWS: &str = "pairs";
@@ -26,14 +26,11 @@ const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The number of rows in each put of a preload.
-const BATCH: usize = 10_000;
-
 /// A row whose highest value wins.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Pair {
-    key: String,
-    value: String,
+    pub(crate) key: String,
+    pub(crate) value: String,
 }
 
 impl Row for Pair {
@@ -51,6 +48,10 @@ impl Row for Pair {
 impl Client for Tenant<Pair> {
     async fn write(&mut self, key: String, value: String) -> Result<()> {
         Ok(self.put(&[Pair { key, value }]).await?)
+    }
+
+    async fn write_all(&mut self, pairs: Vec<Pair>) -> Result<()> {
+        Ok(self.put(&pairs).await?)
     }
 
     async fn read(&mut self, key: String) -> Result<Option<String>> {
@@ -110,18 +111,6 @@ impl Fleet {
         let pairs = Replicated::<Pair>::builder(&ring, ROWS).start_gateway()?;
         pairs.found(ShardSizes::default()).await?;
         Ok(Self { tenant: pairs.tenant("tenant"), gateway, instances })
-    }
-
-    /// Writes rows that the callers do not use.
-    pub(crate) async fn preload(&self, count: usize) -> Result<()> {
-        let keys = (0..count).map(|number| format!("old-{number:08}"));
-        let mut pairs: Vec<Pair> = keys.map(|key| Pair { value: value(&key, 1), key }).collect();
-        // A store writes neighbouring keys faster.
-        pairs.sort_by_cached_key(Pair::key);
-        for batch in pairs.chunks(BATCH) {
-            self.tenant.put(batch).await?;
-        }
-        Ok(())
     }
 
     /// Starts another instance, and blocks until the pending layout names it.
