@@ -69,8 +69,9 @@
 //! - A written row has at most 1 MiB as CBOR. The included store refuses a put that would merge it to more than 4 MiB.
 //!   A key and a tenant's name each have at most 1,024 bytes.
 //! - No guarantee covers a row after its [expiry](Row::expires_at).
-//! - A record that is restored from a backup, or cloned to another disk, voids the guarantees. Restore only the rows,
-//!   as `DiskStore::open_restored` does.
+//! - A record that is restored from a backup, or cloned to another disk, voids the guarantees. With the included store,
+//!   that ends when a peer proves that the disk has gone back in time. Restore only the rows, as
+//!   `DiskStore::open_restored` does.
 //! - The ring's own lookups run ahead of the layout, so they do not show which instances have a row.
 //! - In gossip, a node without a record is not ready until it has reached a seed, whatever `ready_without_seeds` is.
 //!   The exception is a node whose only seed is itself, or that has none. It cannot tell its fleet from a new one until
@@ -99,6 +100,7 @@ pub use self::group_scan::GroupScan;
 pub use self::store::DiskStore;
 use crate::actors::instances::rows_request::RowsRequest;
 use crate::actors::rows::RowSet;
+use crate::actors::rows::host::Omitted;
 use crate::actors::rows::requests::{Measured, RowsOperation};
 use crate::actors::rows::setup::{Loader, Setup};
 use crate::instances::{InstanceActorError, InstanceActors, InstanceActorsBuilder};
@@ -126,7 +128,7 @@ impl<R: Row> Replicated<R> {
         let (node, shared) = ring.sharding();
         let setup = Setup {
             name,
-            omitted: Vec::new(),
+            omitted: Omitted::default(),
             node: node.clone(),
             ring: shared.clone(),
             registry: ring.row_sets().clone(),
@@ -253,7 +255,8 @@ impl<R: Row> ReplicatedBuilder<R> {
     /// Continues traces on the replicas, like [`InstanceActorsBuilder::trace_context`].
     ///
     /// Each put, get and scan runs in a span named `rows_request`, with the fields `ring`, `rows`, `operation` and
-    /// `tenant`.
+    /// `tenant`. A request that has a context shares no message with others, which lowers the highest rate. Let `write`
+    /// return an empty context for spans that are not sampled.
     pub fn trace_context(
         mut self,
         write: impl Fn(&Span) -> Vec<u8> + Send + Sync + 'static,
@@ -267,7 +270,15 @@ impl<R: Row> ReplicatedBuilder<R> {
     #[cfg(feature = "testing")]
     #[doc(hidden)]
     pub fn omit_rule(mut self, rule: annulus_core::rows::Rule) -> Self {
-        self.setup.omitted.push(rule);
+        self.setup.omitted.rules.push(rule);
+        self
+    }
+
+    /// Leaves out the comparison in the background, so that it hides no fault of the other repairs from a test.
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    pub const fn omit_background_comparison(mut self) -> Self {
+        self.setup.omitted.background_comparison = true;
         self
     }
 

@@ -9,5 +9,9 @@ mod leaving;
 mod losses;
 mod pages;
 mod requests;
+mod sharing;
+#[cfg(feature = "slow")]
+mod slow;
+mod snapshots;
 mod sockets;
 mod starting;

@@ -71,7 +71,7 @@ pub struct RowsChange {
     pub description: String,
     /// The rows that the members have copied for it.
     pub rows_copied: u64,
-    /// The most rows that are left to copy, once they have been counted.
+    /// An estimate of the rows that are left to copy, once the members have made one.
     pub rows_left: Option<u64>,
     /// The instances that have not finished copying.
     pub waits_for: Vec<String>,
@@ -127,7 +127,7 @@ impl RowsStatus {
         let Some(change) = &self.change else { return "none".to_owned() };
         let copied = count(change.rows_copied, "row");
         let left =
-            change.rows_left.map_or_else(|| "the rest not counted yet".to_owned(), |n| format!("at most {n} left"));
+            change.rows_left.map_or_else(|| "the rest not counted yet".to_owned(), |n| format!("about {n} left"));
         let mut parts = vec![change.description.clone(), format!("{copied} copied, {left}")];
         if !change.waits_for.is_empty() {
             parts.push(format!("waits for {}", list(&change.waits_for, MAX_NAMED)));

@@ -4,7 +4,7 @@
 //! application's runtime. The state is in a [`RowSet`], which outlives their restarts.
 
 pub(crate) mod actor;
-mod host;
+pub(crate) mod host;
 pub(crate) mod registry;
 mod reports;
 pub(crate) mod requests;

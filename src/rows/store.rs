@@ -12,16 +12,18 @@ pub(crate) mod volume;
 mod witness;
 
 use std::marker::PhantomData;
+use std::ops::Range;
 use std::panic::catch_unwind;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use annulus_core::rows::model::any_store::{AnyStore, Call, Origin, Scan, Scanned};
+use annulus_core::rows::model::any_store::{AnyStore, Call, Found, Lookup, Origin, Outcome, Scan, Scanned};
 use annulus_core::rows::model::encoding::{Entry, MAX_STORED_ROW};
-use annulus_core::rows::model::message::Failure;
-use annulus_core::rows::store::Tables;
+use annulus_core::rows::model::log::LogPage;
+use annulus_core::rows::model::message::{Failure, TenantRows};
 use annulus_core::rows::store::reading::{self, Expiry, expiry_of};
 use annulus_core::rows::store::writing::{Change, Merge, merge_versions};
+use annulus_core::rows::store::{Tables, log, notes_slot, record_slot};
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
@@ -34,7 +36,11 @@ type Read = Box<dyn FnOnce(Result<&dyn Tables, String>) + Send>;
 trait Engine: Send + Sync {
     fn read(&self, read: Read);
 
-    fn write(&self, change: Change) -> Call<'static, ()>;
+    /// Returns the outcome of each change.
+    fn write(&self, changes: Vec<Change>) -> Call<'static, Vec<Outcome>>;
+
+    /// See [`AnyStore::log_end`].
+    fn log_end(&self) -> u64;
 
     /// See [`AnyStore::lack_of_room`]. Must not block.
     fn lack_of_room(&self) -> Option<String>;
@@ -48,6 +54,7 @@ trait Engine: Send + Sync {
 /// - A write is visible only once it is synced. After an error of the disk, the store opens its files again by itself.
 /// - It refuses clients' puts when the disk is nearly full, and so keeps the room that moving rows needs.
 /// - It refuses a put that would make a row grow beyond 4 MiB.
+/// - It logs the keys of the last puts, so that a repair reads only the rows that were missed.
 ///
 /// The methods of [`RowStore`] read and write only this instance's disk, as for an import before the start.
 pub struct DiskStore<R> {
@@ -95,12 +102,24 @@ impl<R: Row> RowStore for DiskStore<R> {
     async fn merge(&self, tenant: &str, rows: Vec<R>) -> io::Result<()> {
         let encode = |row: R| Entry::encode(&row, MAX_STORED_ROW).map_err(|row| io::Error::other(row.reason));
         let rows = rows.into_iter().map(encode).collect::<io::Result<_>>()?;
-        self.encoded.merge(tenant, rows, Origin::Copy).await.map_err(io_error)
+        let part = TenantRows { tenant: tenant.to_owned(), rows };
+        self.encoded
+            .change(Change::Merge { part, origin: Origin::Copy, merge: self.encoded.merge })
+            .await
+            .map_err(io_error)
     }
 
     async fn scan(&self, tenant: &str, from: &RowKey, limit: usize) -> io::Result<Vec<ScannedRow<R>>> {
         let tenant = tenant.to_owned();
-        let scan = Scan { tenant, from: from.clone(), until: None, limit, max_bytes: usize::MAX, needs_expiry: false };
+        let scan = Scan {
+            tenant,
+            from: from.clone(),
+            until: None,
+            limit,
+            max_bytes: usize::MAX,
+            needs_expiry: false,
+            filter: None,
+        };
         let scanned = self.encoded.scan(&scan).await.map_err(io_error)?;
         let decode = |row: Entry| row.decode_whole().map_err(|reason| UnreadableRow { key: row.key().clone(), reason });
         Ok(scanned.rows.into_iter().take(limit).map(|row| row.and_then(decode)).collect())
@@ -156,16 +175,25 @@ impl Encoded {
         self.engine.read(Box::new(move |tables| drop(sender.send(tables.and_then(read).map_err(Failure::store)))));
         answer(result)
     }
+
+    fn change(&self, change: Change) -> Call<'static, ()> {
+        self.engine.write(vec![change]).map(|outcomes| outcomes?.into_iter().collect()).boxed()
+    }
 }
 
 /// Waits for the result of a call that runs elsewhere.
 fn answer<T: Send + 'static>(result: oneshot::Receiver<Result<T, Failure>>) -> Call<'static, T> {
-    result.map(|result| result.unwrap_or_else(|_| Err(Failure::store("a call has panicked")))).boxed()
+    result.map(|result| result.unwrap_or_else(|_| Err(Failure::panicked()))).boxed()
 }
 
 impl AnyStore for Encoded {
-    fn merge<'a>(&'a self, tenant: &'a str, rows: Vec<Entry>, origin: Origin) -> Call<'a, ()> {
-        self.engine.write(Change::Merge { tenant: tenant.to_owned(), rows, origin, merge: self.merge })
+    fn merge(&self, parts: Vec<TenantRows>, origin: Origin) -> Call<'_, Vec<Outcome>> {
+        self.engine.write(parts.into_iter().map(|part| Change::Merge { part, origin, merge: self.merge }).collect())
+    }
+
+    fn look_up(&self, lookup: Lookup) -> Call<'_, Vec<Found>> {
+        let expiry = self.expiry;
+        self.read(move |tables| Ok(reading::look_up(tables, &lookup, expiry)))
     }
 
     fn scan<'a>(&'a self, scan: &'a Scan) -> Call<'a, Scanned> {
@@ -175,7 +203,7 @@ impl AnyStore for Encoded {
     }
 
     fn remove<'a>(&'a self, tenant: &'a str, keys: Vec<RowKey>) -> Call<'a, ()> {
-        self.engine.write(Change::Remove { tenant: tenant.to_owned(), keys })
+        self.change(Change::Remove { tenant: tenant.to_owned(), keys })
     }
 
     fn tenants<'a>(&'a self, after: &'a str, limit: usize) -> Call<'a, Vec<String>> {
@@ -184,14 +212,34 @@ impl AnyStore for Encoded {
     }
 
     fn load_record(&self) -> Call<'_, Option<Vec<u8>>> {
-        self.read(reading::record)
+        self.read(|tables| tables.get(&record_slot()))
     }
 
     fn save_record(&self, record: Vec<u8>) -> Call<'_, ()> {
-        self.engine.write(Change::SaveRecord(record))
+        self.change(Change::Save { slot: record_slot(), bytes: record })
     }
 
     fn lack_of_room(&self) -> Option<String> {
         self.engine.lack_of_room()
+    }
+
+    fn log_end(&self) -> Option<u64> {
+        Some(self.engine.log_end())
+    }
+
+    fn read_log(&self, numbers: Range<u64>) -> Call<'_, Option<LogPage>> {
+        self.read(|tables| log::read(tables, numbers))
+    }
+
+    fn count(&self, tenants: Vec<String>) -> Call<'_, Option<Vec<u64>>> {
+        self.read(move |tables| tenants.iter().map(|name| reading::count(tables, name).map(Some)).collect())
+    }
+
+    fn load_notes(&self) -> Call<'_, Option<Vec<u8>>> {
+        self.read(|tables| tables.get(&notes_slot()))
+    }
+
+    fn save_notes(&self, notes: Vec<u8>) -> Call<'_, ()> {
+        self.change(Change::Save { slot: notes_slot(), bytes: notes })
     }
 }

@@ -123,6 +123,8 @@ pub struct DiskCounts {
     pub merged: u64,
     pub scanned: u64,
     pub removed: u64,
+    /// The calls of the included store that merge or look up rows.
+    pub calls: u64,
 }
 
 impl DiskCounts {

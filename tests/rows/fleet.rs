@@ -201,6 +201,10 @@ impl Fleet {
         self.status(number).members.into_iter().map(|member| member.id).collect()
     }
 
+    pub(crate) fn disk_ids(&self, number: usize) -> Vec<String> {
+        self.status(number).members.into_iter().map(|member| member.disk).collect()
+    }
+
     /// Returns the state of an instance in the ring of the node `seen_by`.
     pub(crate) fn state(&self, seen_by: usize, id: &str) -> Option<InstanceState> {
         self.ring(seen_by).snapshot().instance(id).map(|instance| instance.state)

@@ -6,10 +6,6 @@ use annulus_testkit::rows::{MemoryDisk, TestRow};
 
 use super::fleet::{Fleet, SECOND, assert_contains, assert_fails, both_stores, central, in_production, with_gateway};
 
-fn disk_ids(fleet: &Fleet) -> Vec<String> {
-    fleet.status(0).members.into_iter().map(|member| member.disk).collect()
-}
-
 fn accept_loss(fleet: &Fleet, number: usize, disks: &[String]) -> Result<(), RowsError> {
     fleet.cluster.run(fleet.rows(number).accept_loss(disks))
 }
@@ -27,13 +23,13 @@ fn lose_disks(fleet: &mut Fleet, numbers: &[usize]) {
 #[test]
 fn a_loss_is_refused_if_it_names_no_member_or_the_others_have_every_row() {
     let mut fleet = Fleet::filled(central(3));
-    let ids = disk_ids(&fleet);
+    let ids = fleet.disk_ids(0);
     fleet.cluster.kill(2);
     assert_fails(accept_loss(&fleet, 0, &[]), Refused, "name the disks");
     assert_fails(accept_loss(&fleet, 0, &["node-2".to_owned()]), Refused, "is not a disk id");
     assert_fails(accept_loss(&fleet, 0, &["0".to_owned()]), Refused, "no member has the disk");
     assert_fails(accept_loss(&fleet, 0, &ids[2..]), Refused, "the other members have every row");
-    assert_eq!(disk_ids(&fleet), ids);
+    assert_eq!(fleet.disk_ids(0), ids);
 }
 
 #[test]
@@ -41,7 +37,7 @@ fn the_loss_of_all_disks_can_be_accepted_while_a_node_remembers_the_layout() {
     let mut fleet = Fleet::start(in_production(with_gateway(central(4), 3)));
     fleet.cluster.run(fleet.rows(3).found(ShardSizes::default())).unwrap();
     fleet.put(3, &Fleet::data()).unwrap();
-    let ids = disk_ids(&fleet);
+    let ids = fleet.disk_ids(0);
     lose_disks(&mut fleet, &[0, 1, 2]);
     assert_fails(fleet.get(3, "row-0"), Unavailable, "it has another disk");
     assert_fails(fleet.cluster.run(fleet.rows(0).found(ShardSizes::default())), Unavailable, "rows accept-loss");
@@ -56,7 +52,7 @@ fn the_loss_of_all_disks_can_be_accepted_while_a_node_remembers_the_layout() {
 #[test]
 fn a_barred_disk_returns_as_a_new_member() {
     let mut fleet = Fleet::filled(central(3));
-    let ids = disk_ids(&fleet);
+    let ids = fleet.disk_ids(0);
     let barred = fleet.disk(2);
     lose_disks(&mut fleet, &[1, 2]);
     accept_loss(&fleet, 0, &ids[1..]).unwrap();
@@ -67,7 +63,7 @@ fn a_barred_disk_returns_as_a_new_member() {
     fleet.replace_disk(2, barred);
     assert_eq!(fleet.get(2, "row-0"), Ok(Some(newer.clone())));
     fleet.settle();
-    assert!(!disk_ids(&fleet).contains(&ids[2]));
+    assert!(!fleet.disk_ids(0).contains(&ids[2]));
     assert_eq!(fleet.copies(&newer), 3);
 }
 
@@ -79,7 +75,7 @@ mod slow {
     fn requests_fail_after_the_loss_of_two_disks_until_it_is_accepted() {
         for builder in both_stores(3) {
             let mut fleet = Fleet::filled(builder);
-            let ids = disk_ids(&fleet);
+            let ids = fleet.disk_ids(0);
             lose_disks(&mut fleet, &[1, 2]);
             assert_fails(fleet.get(0, "row-0"), Unavailable, "node-1");
             assert!(fleet.cluster.node(1).ready().is_err());

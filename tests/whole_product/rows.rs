@@ -3,6 +3,7 @@
 //! A seed starts all its `episodes` and `faults` at random times, so they overlap. The operator deletes a disk as soon
 //! as a leave is clean, and empties the next volume as soon as an instance is ready. Clients write and read throughout.
 //! Some seeds have one of the `strains` instead of most episodes. Disks have the included store or another one.
+//! The comparison in the background is off, because it would hide the faults of the other repairs.
 //!
 //! | Module | Checks |
 //! |---|---|
@@ -38,7 +39,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 
 use self::fleet::Fleet;
-use self::setup::{Setup, Stores};
+use self::setup::{Setup, Stores, Strain};
 use crate::SECOND;
 use crate::batch::{Outcome, is_only_seed};
 use crate::replay::VirtualTime;
@@ -69,6 +70,8 @@ fn plan(fleet: &Fleet) -> Vec<Episode> {
     let mut plan = fleet.setup.strain.map_or(episodes::ORDERLY, strains::episodes).to_vec();
     match fleet.setup.strain {
         _ if fleet.setup.is_orderly => {}
+        // Until it is noticed, a restored record voids the guarantees on which the checks under faults rely.
+        Some(Strain::Snapshots) => {}
         Some(_) => plan.extend(faults::WITHOUT_LOSS),
         None => {
             plan.extend([episodes::CARELESS, faults::ALWAYS].concat());
@@ -146,7 +149,14 @@ mod slow {
     #[test]
     fn careless_fleets_keep_their_guarantees() {
         let totals = batch::check(0..repetitions(12, 200), run);
-        for event in ["clean leaves", "leaves that timed out", "excused failures", "reads during a change"] {
+        for event in [
+            "clean leaves",
+            "leaves that timed out",
+            "excused failures",
+            "reads during a change",
+            "overtaken joiners",
+            "restored snapshots",
+        ] {
             assert!(replayed().is_some() || totals.contains_key(event), "there were no {event}");
         }
     }

@@ -4,8 +4,10 @@
 //! is also a *replica*, which acts only on the record that it has saved. A failing disk therefore stops no request.
 
 mod compare;
+mod count;
 mod disk;
 mod exchange;
+mod follow;
 mod gather;
 mod host;
 mod lifecycle;
@@ -14,9 +16,12 @@ mod operate;
 mod pace;
 mod pieces;
 mod propose;
+mod pull;
 mod read;
+mod recent;
 mod replica;
 mod serve;
+mod sharing;
 mod sweep;
 mod tenants;
 mod unreadable;
@@ -36,6 +41,7 @@ use tokio::sync::Notify;
 pub use self::host::{Host, Settings};
 pub use self::read::GroupRange;
 use self::replica::Replica;
+use self::sharing::Queues;
 use super::decisions::survey::Survey;
 use super::model::any_store::AnyStore;
 use super::model::layout::DiskId;
@@ -48,6 +54,7 @@ pub struct Rows {
     /// `None` on a gateway.
     replica: Option<Arc<Replica>>,
     caller: Mutex<Caller>,
+    queues: Mutex<Queues>,
     /// Notified when the caller's record or survey has changed.
     changed: Notify,
     /// Notified when a survey would find something new.
@@ -92,15 +99,22 @@ impl Rows {
 
     fn new(host: Arc<dyn Host>, settings: Settings, replica: Option<Arc<Replica>>) -> Arc<Self> {
         let caller = Caller { view: replica.as_ref().and_then(|replica| replica.view()), ..Caller::default() };
-        let caller = Mutex::new(caller);
-        Arc::new(Self { host, settings, replica, caller, changed: Notify::new(), survey_due: Notify::new() })
+        Arc::new(Self {
+            host,
+            settings,
+            replica,
+            caller: Mutex::new(caller),
+            queues: Mutex::default(),
+            changed: Notify::new(),
+            survey_due: Notify::new(),
+        })
     }
 
     /// Surveys the fleet, proposes steps, and copies and removes rows. The future never ends. It may be dropped at any
     /// time, and another one started.
     pub async fn run(self: Arc<Self>) {
-        let work = OptionFuture::from(self.replica.as_ref().map(|replica| self.work(replica)));
-        join(self.observe(), work).await;
+        let upkeep = self.replica.as_ref().map(|replica| join(self.work(replica), self.follow_logs(replica)));
+        join(self.observe(), OptionFuture::from(upkeep)).await;
     }
 
     /// Starts the next survey soon. Call it when the ring has changed in more than heartbeats.

@@ -3,13 +3,14 @@
 //! It runs on the [`Tables`] of a storage engine, or on a twin of them in memory.
 
 mod keys;
+pub mod log;
 pub mod reading;
 pub mod writing;
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
-pub use self::keys::record_slot;
+pub use self::keys::{notes_slot, record_slot};
 use super::model::any_store::Origin;
 
 /// The number of tables. An engine frees space by rewriting one table, and so needs only that much spare room.
@@ -27,13 +28,16 @@ pub struct Slot {
     pub key: Vec<u8>,
 }
 
-/// A stored key and its value.
-pub struct Pair {
-    /// The key within its table.
-    pub key: Vec<u8>,
-    /// The value.
-    pub value: Vec<u8>,
+impl Slot {
+    /// Returns whether this is the place of an entry of the log.
+    #[must_use]
+    pub fn is_in_log(&self) -> bool {
+        self.key.first() == Some(&keys::LOG_PREFIX)
+    }
 }
+
+/// Gets a stored key and its value, and says whether it wants the next.
+pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
 /// Changes that take effect together.
 #[derive(Default)]
@@ -46,13 +50,22 @@ pub struct Batch {
     pub obsolete_bytes: [u64; TABLES],
 }
 
+impl Batch {
+    /// Sets or removes a value. `stored_size` is the size of the one that it replaces.
+    fn set(&mut self, slot: Slot, value: Option<Vec<u8>>, stored_size: Option<usize>) {
+        self.bytes += (slot.key.len() + value.as_ref().map_or(0, Vec::len)) as u64;
+        self.obsolete_bytes[slot.table] += stored_size.map_or(0, |stored| slot.key.len() + stored) as u64;
+        self.values.insert(slot, value);
+    }
+}
+
 /// Ordered maps of bytes. Reads see only what is on disk.
 pub trait Tables {
     /// Returns a value.
     fn get(&self, slot: &Slot) -> Result<Option<Vec<u8>>, String>;
 
-    /// Iterates over a range that is not empty, in the order of its keys.
-    fn range(&self, table: usize, keys: Range<Vec<u8>>) -> Box<dyn Iterator<Item = Result<Pair, String>> + '_>;
+    /// Visits a range that is not empty, in the order of its keys.
+    fn visit(&self, table: usize, keys: Range<Vec<u8>>, visit: Visit<'_>) -> Result<(), String>;
 
     /// Applies a batch atomically, and returns when it is on disk. Only one thread calls this.
     fn commit(&self, batch: Batch) -> Result<(), String>;

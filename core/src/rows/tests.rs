@@ -7,6 +7,7 @@ mod encoding;
 mod fixtures;
 mod formats;
 mod moves;
+mod notes;
 mod placement;
 mod planning;
 mod simulation;

@@ -56,6 +56,11 @@ impl InstanceActors {
         self.0.clone().ask(ask, message).boxed()
     }
 
+    /// Returns whether a message from the current task would carry a trace context.
+    pub(crate) fn is_traced(&self) -> bool {
+        !self.0.settings.tracing.context(self.0.receiver()).is_empty()
+    }
+
     /// Makes the port accept greetings for the disk that `disk` returns, whether or not the instance is in the ring.
     /// Replaces an earlier function. The function must not own this handle, which would then never be freed.
     pub(crate) fn answer_for_disk(&self, disk: impl Fn() -> Option<DiskId> + Send + Sync + 'static) {

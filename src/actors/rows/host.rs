@@ -28,6 +28,13 @@ use crate::actors::ring::watcher::shared::RingShared;
 use crate::actors::sharding::registry::Registry;
 use crate::task::Spawner;
 
+/// What a test leaves out.
+#[derive(Clone, Default)]
+pub(crate) struct Omitted {
+    pub(crate) rules: Vec<Rule>,
+    pub(crate) background_comparison: bool,
+}
+
 pub(super) struct NodeHost {
     pub(super) node: Arc<Registry>,
     pub(super) ring: Arc<RingShared>,
@@ -37,7 +44,7 @@ pub(super) struct NodeHost {
     /// Spawns on the application's runtime.
     pub(super) spawner: Spawner,
     pub(super) rng: Mutex<StdRng>,
-    pub(super) omitted: Vec<Rule>,
+    pub(super) omitted: Omitted,
     /// Whether the snapshot has had the fleet's ring.
     pub(super) has_read_ring: AtomicBool,
     pub(super) registry: Weak<RingRows>,
@@ -155,7 +162,19 @@ impl Host for NodeHost {
         }
     }
 
+    fn warn(&self, text: &str) {
+        tracing::warn!(ring = self.ring.name, "{text}");
+    }
+
+    fn is_traced(&self) -> bool {
+        self.actors.is_traced()
+    }
+
+    fn omits_background_comparison(&self) -> bool {
+        self.omitted.background_comparison
+    }
+
     fn omits(&self, rule: Rule) -> bool {
-        self.omitted.contains(&rule)
+        self.omitted.rules.contains(&rule)
     }
 }

@@ -4,7 +4,6 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use annulus_core::rows::Rule;
 use annulus_core::rows::model::any_store::AnyStore;
 use annulus_core::rows::model::layout::{MIN_REPLICAS, Replication};
 use annulus_core::rows::procedures::{Rows, Settings};
@@ -15,7 +14,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::RowSet;
 use super::actor::RowsActor;
-use super::host::NodeHost;
+use super::host::{NodeHost, Omitted};
 use super::registry::RingRows;
 use super::store::LentStore;
 use crate::actors::heartbeat::shared::HeartbeatShared;
@@ -30,7 +29,7 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// The application's settings, and the parts of the node that the rows use.
 pub(crate) struct Setup {
     pub(crate) name: String,
-    pub(crate) omitted: Vec<Rule>,
+    pub(crate) omitted: Omitted,
     pub(crate) node: Arc<Registry>,
     pub(crate) ring: Arc<RingShared>,
     pub(crate) registry: Arc<RingRows>,

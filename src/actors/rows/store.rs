@@ -1,12 +1,13 @@
 //! Lends the application's store to the procedures, so that the node can release it while handles remain.
 
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use annulus_core::rows::model::any_store::{AnyStore, Call, Origin, Scan, Scanned};
-use annulus_core::rows::model::encoding::Entry;
-use annulus_core::rows::model::message::Failure;
+use annulus_core::rows::model::any_store::{AnyStore, Call, Found, Lookup, Origin, Outcome, Scan, Scanned};
+use annulus_core::rows::model::log::LogPage;
+use annulus_core::rows::model::message::{Failure, TenantRows};
 use annulus_core::rows::model::row::RowKey;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -56,9 +57,12 @@ impl LentStore {
 }
 
 impl AnyStore for LentStore {
-    fn merge<'a>(&'a self, tenant: &'a str, rows: Vec<Entry>, origin: Origin) -> Call<'a, ()> {
-        let tenant = tenant.to_owned();
-        self.call(move |store| async move { store.merge(&tenant, rows, origin).await })
+    fn merge(&self, parts: Vec<TenantRows>, origin: Origin) -> Call<'_, Vec<Outcome>> {
+        self.call(move |store| async move { store.merge(parts, origin).await })
+    }
+
+    fn look_up(&self, lookup: Lookup) -> Call<'_, Vec<Found>> {
+        self.call(move |store| async move { store.look_up(lookup).await })
     }
 
     fn scan<'a>(&'a self, scan: &'a Scan) -> Call<'a, Scanned> {
@@ -86,6 +90,26 @@ impl AnyStore for LentStore {
 
     fn lack_of_room(&self) -> Option<String> {
         self.store.lock().as_ref()?.lack_of_room()
+    }
+
+    fn log_end(&self) -> Option<u64> {
+        self.store.lock().as_ref()?.log_end()
+    }
+
+    fn read_log(&self, numbers: Range<u64>) -> Call<'_, Option<LogPage>> {
+        self.call(move |store| async move { store.read_log(numbers).await })
+    }
+
+    fn count(&self, tenants: Vec<String>) -> Call<'_, Option<Vec<u64>>> {
+        self.call(move |store| async move { store.count(tenants).await })
+    }
+
+    fn load_notes(&self) -> Call<'_, Option<Vec<u8>>> {
+        self.call(|store| async move { store.load_notes().await })
+    }
+
+    fn save_notes(&self, notes: Vec<u8>) -> Call<'_, ()> {
+        self.call(move |store| async move { store.save_notes(notes).await })
     }
 }
 

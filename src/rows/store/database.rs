@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::{fs, io, iter};
 
-use annulus_core::rows::store::{Batch, Pair, Room, Slot, TABLES, Tables, record_slot};
+use annulus_core::rows::store::{Batch, Room, Slot, TABLES, Tables, Visit, record_slot};
 use fjall::config::{PartitioningPolicy, PinningPolicy};
 use fjall::{AbstractTree as _, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, SeqNo};
 use parking_lot::Mutex;
@@ -223,11 +223,14 @@ impl Tables for Database {
         Ok(self.tables[slot.table].get(&slot.key).map_err(describe)?.map(|value| value.to_vec()))
     }
 
-    fn range(&self, table: usize, keys: Range<Vec<u8>>) -> Box<dyn Iterator<Item = Result<Pair, String>> + '_> {
-        Box::new(self.tables[table].range(keys).map(|entry| {
+    fn visit(&self, table: usize, keys: Range<Vec<u8>>, visit: Visit<'_>) -> Result<(), String> {
+        for entry in self.tables[table].range(keys) {
             let (key, value) = entry.into_inner().map_err(describe)?;
-            Ok(Pair { key: key.to_vec(), value: value.to_vec() })
-        }))
+            if visit(&key, &value).is_break() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn commit(&self, batch: Batch) -> Result<(), String> {

@@ -6,15 +6,16 @@ use std::fs::{self, File, TryLockError};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use std::{io, iter};
 
-use annulus_core::rows::model::any_store::{Call, Origin};
+use annulus_core::rows::model::any_store::{Call, Origin, Outcome};
 use annulus_core::rows::model::message::Failure;
-use annulus_core::rows::store::Tables;
 use annulus_core::rows::store::writing::{self, Change};
+use annulus_core::rows::store::{Tables, log};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 
@@ -39,11 +40,13 @@ struct Shared {
     /// The error is the reason why it could not be opened again.
     database: RwLock<Result<Database, String>>,
     lack_of_room: Mutex<Option<String>>,
+    /// Set after a commit has ended, because the tables can show its first changes before its last.
+    log_end: AtomicU64,
 }
 
 struct Write {
-    change: Change,
-    done: oneshot::Sender<Result<(), Failure>>,
+    changes: Vec<Change>,
+    done: oneshot::Sender<Result<Vec<Outcome>, Failure>>,
 }
 
 impl Files {
@@ -51,8 +54,9 @@ impl Files {
         let name = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", directory.display()));
         let lock = lock(directory).map_err(name)?;
         let directory = directory.canonicalize().map_err(name)?;
-        let database = RwLock::new(Ok(open_database(&directory, start).map_err(name)?));
-        let shared = Arc::new(Shared { database, lack_of_room: Mutex::default() });
+        let database = open_database(&directory, start).map_err(name)?;
+        let log_end = log::end(&database).map_err(io::Error::other).map_err(name)?.into();
+        let shared = Arc::new(Shared { database: RwLock::new(Ok(database)), lack_of_room: Mutex::default(), log_end });
         let (writes, queue) = mpsc::channel();
         let writer = Writer { directory, shared: shared.clone(), outage: None, rewrite: None, _lock: lock };
         let writer = thread::Builder::new().name("annulus-rows".to_owned()).spawn(move || writer.run(&queue))?;
@@ -88,10 +92,14 @@ impl Engine for Files {
         });
     }
 
-    fn write(&self, change: Change) -> Call<'static, ()> {
+    fn write(&self, changes: Vec<Change>) -> Call<'static, Vec<Outcome>> {
         let (done, result) = oneshot::channel();
-        let _ = self.writes.as_ref().map(|writes| writes.send(Write { change, done }));
+        let _ = self.writes.as_ref().map(|writes| writes.send(Write { changes, done }));
         answer(result)
+    }
+
+    fn log_end(&self) -> u64 {
+        self.shared.log_end.load(Ordering::Acquire)
     }
 
     fn lack_of_room(&self) -> Option<String> {
@@ -137,12 +145,18 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, writes: Vec<Write>) {
-        let (changes, callers): (Vec<_>, Vec<_>) = writes.into_iter().map(|write| (write.change, write.done)).unzip();
-        let outcomes = self.with_database(|database| writing::apply(database, changes));
-        let outcomes = outcomes.unwrap_or_else(|cause| vec![Err(Failure::store(cause)); callers.len()]);
-        for (caller, outcome) in callers.into_iter().zip(outcomes) {
-            let _ = caller.send(outcome);
+    fn write(&mut self, mut writes: Vec<Write>) {
+        let counts: Vec<usize> = writes.iter().map(|write| write.changes.len()).collect();
+        let changes = writes.iter_mut().flat_map(|write| write.changes.drain(..)).collect();
+        let shared = self.shared.clone();
+        let mut outcomes = self.with_database(|database| {
+            let outcomes = writing::apply(database, changes)?;
+            shared.log_end.store(log::end(database)?, Ordering::Release);
+            Ok(outcomes.into_iter())
+        });
+        for (write, count) in writes.into_iter().zip(counts) {
+            let own = outcomes.as_mut().map(|outcomes| outcomes.take(count).collect());
+            let _ = write.done.send(own.map_err(Failure::store));
         }
     }
 

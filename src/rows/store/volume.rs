@@ -1,14 +1,14 @@
 //! The twin of the included store, in memory.
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, Range};
+use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
-use std::{fmt, iter};
 
-use annulus_core::rows::model::any_store::{Call, Origin};
+use annulus_core::rows::model::any_store::{Call, Origin, Outcome};
 use annulus_core::rows::model::message::Failure;
 use annulus_core::rows::store::writing::{self, Change};
-use annulus_core::rows::store::{Batch, Pair, Room, Slot, Tables};
+use annulus_core::rows::store::{Batch, Room, Slot, Tables, Visit, log};
 use futures_util::{FutureExt as _, future};
 use parking_lot::Mutex;
 
@@ -30,11 +30,13 @@ struct Shared {
     writing: Mutex<()>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Contents {
     values: BTreeMap<Slot, Vec<u8>>,
     used: u64,
     capacity: Option<u64>,
+    entries_read: u64,
+    log_end: u64,
 }
 
 impl Volume {
@@ -54,6 +56,21 @@ impl Volume {
     pub fn used_bytes(&self) -> u64 {
         self.0.contents.lock().used
     }
+
+    /// Returns another volume with the present contents.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn snapshot(&self) -> Self {
+        let _alone = self.0.writing.lock();
+        Self(Arc::new(Shared { contents: self.0.contents.lock().clone().into(), writing: Mutex::default() }))
+    }
+
+    /// Returns the number of entries that the store has found or passed, of any kind.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn entries_read(&self) -> u64 {
+        self.0.contents.lock().entries_read
+    }
 }
 
 impl fmt::Debug for Volume {
@@ -67,10 +84,18 @@ impl Engine for Volume {
         read(Ok(&*self.0));
     }
 
-    fn write(&self, change: Change) -> Call<'static, ()> {
+    fn write(&self, changes: Vec<Change>) -> Call<'static, Vec<Outcome>> {
         let _alone = self.0.writing.lock();
-        let outcomes = writing::apply(&*self.0, vec![change]).map_err(Failure::Store);
-        future::ready(outcomes.and_then(|outcomes| outcomes.into_iter().collect())).boxed()
+        let outcomes = writing::apply(&*self.0, changes).and_then(|outcomes| {
+            let end = log::end(&*self.0)?;
+            self.0.contents.lock().log_end = end;
+            Ok(outcomes)
+        });
+        future::ready(outcomes.map_err(Failure::Store)).boxed()
+    }
+
+    fn log_end(&self) -> u64 {
+        self.0.contents.lock().log_end
     }
 
     fn lack_of_room(&self) -> Option<String> {
@@ -80,24 +105,28 @@ impl Engine for Volume {
 
 impl Tables for Shared {
     fn get(&self, slot: &Slot) -> Result<Option<Vec<u8>>, String> {
-        Ok(self.contents.lock().values.get(slot).cloned())
+        let mut contents = self.contents.lock();
+        let value = contents.values.get(slot).cloned();
+        contents.entries_read += u64::from(value.is_some());
+        Ok(value)
     }
 
-    fn range(&self, table: usize, keys: Range<Vec<u8>>) -> Box<dyn Iterator<Item = Result<Pair, String>> + '_> {
-        let mut from = Bound::Included(Slot { table, key: keys.start });
-        let until = Slot { table, key: keys.end };
-        Box::new(iter::from_fn(move || {
-            let contents = self.contents.lock();
-            let (slot, value) = contents.values.range((from.as_ref(), Bound::Excluded(&until))).next()?;
-            from = Bound::Excluded(slot.clone());
-            Some(Ok(Pair { key: slot.key.clone(), value: value.clone() }))
-        }))
+    fn visit(&self, table: usize, keys: Range<Vec<u8>>, visit: Visit<'_>) -> Result<(), String> {
+        let Contents { values, entries_read, .. } = &mut *self.contents.lock();
+        for (slot, value) in values.range(Slot { table, key: keys.start }..Slot { table, key: keys.end }) {
+            *entries_read += 1;
+            if visit(&slot.key, value).is_break() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn commit(&self, batch: Batch) -> Result<(), String> {
         let contents = &mut *self.contents.lock();
         for (slot, value) in batch.values {
-            let size = |value: &[u8]| (slot.key.len() + value.len()) as u64;
+            // The log has a limit of its own, which is far above the capacities that tests use.
+            let size = |value: &[u8]| if slot.is_in_log() { 0 } else { (slot.key.len() + value.len()) as u64 };
             contents.used -= contents.values.remove(&slot).map_or(0, |stored| size(&stored));
             if let Some(value) = value {
                 contents.used += size(&value);

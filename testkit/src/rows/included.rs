@@ -1,14 +1,15 @@
 //! Puts the twin of the included store behind a [`MemoryDisk`], which adds its faults and mirrors its rows.
 
 use std::convert::Infallible;
+use std::ops::Range;
 use std::sync::Arc;
 
 use annulus::instances::InstanceActorError;
 use annulus::rows::{Replicated, ReplicatedBuilder, Row as _, RowKey, RowStore, ScannedRow};
 use annulus::testing::Volume;
-use annulus_core::rows::model::any_store::{AnyStore, Call, Origin, Scan, Scanned};
-use annulus_core::rows::model::encoding::Entry;
-use annulus_core::rows::model::message::Failure;
+use annulus_core::rows::model::any_store::{AnyStore, Call, Found, Lookup, Origin, Outcome, Scan, Scanned};
+use annulus_core::rows::model::log::LogPage;
+use annulus_core::rows::model::message::{Failure, TenantRows};
 use futures_util::FutureExt as _;
 
 use super::{Access, Contents, MemoryDisk, TestRow};
@@ -24,6 +25,14 @@ impl MemoryDisk {
     /// Returns the volume of a disk with the included store.
     pub fn volume(&self) -> Option<Volume> {
         self.lock().volume.clone()
+    }
+
+    /// Returns a copy of a disk with the included store, with its record.
+    pub fn snapshot(&self) -> Self {
+        let copy = self.copy_of_rows();
+        copy.set_record(self.record());
+        copy.lock().volume = Some(self.volume().unwrap().snapshot());
+        copy
     }
 
     /// Returns whether the included store refuses clients' puts.
@@ -78,13 +87,24 @@ impl Contents {
 }
 
 impl AnyStore for Included {
-    fn merge<'a>(&'a self, tenant: &'a str, rows: Vec<Entry>, origin: Origin) -> Call<'a, ()> {
+    fn merge(&self, parts: Vec<TenantRows>, origin: Origin) -> Call<'_, Vec<Outcome>> {
         self.call(Access::Write, move |contents| {
-            let keys = Vec::from_iter(rows.iter().map(|row| row.key().clone()));
-            let outcome = at_once(self.store.merge(tenant, rows, origin));
-            contents.counts.merged += keys.len() as u64;
-            keys.iter().for_each(|key| contents.mirror(tenant, key));
-            outcome
+            let outcomes = at_once(self.store.merge(parts.clone(), origin));
+            for TenantRows { tenant, rows } in parts {
+                contents.counts.merged += rows.len() as u64;
+                rows.iter().for_each(|row| contents.mirror(&tenant, row.key()));
+            }
+            contents.counts.calls += 1;
+            outcomes
+        })
+    }
+
+    fn look_up(&self, lookup: Lookup) -> Call<'_, Vec<Found>> {
+        self.call(Access::Read, |contents| {
+            let results = at_once(self.store.look_up(lookup))?;
+            contents.counts.scanned += results.iter().flatten().flatten().count() as u64;
+            contents.counts.calls += 1;
+            Ok(results)
         })
     }
 
@@ -118,6 +138,26 @@ impl AnyStore for Included {
 
     fn lack_of_room(&self) -> Option<String> {
         self.store.lack_of_room()
+    }
+
+    fn log_end(&self) -> Option<u64> {
+        self.store.log_end()
+    }
+
+    fn read_log(&self, numbers: Range<u64>) -> Call<'_, Option<LogPage>> {
+        self.call(Access::Read, |_| at_once(self.store.read_log(numbers)))
+    }
+
+    fn count(&self, tenants: Vec<String>) -> Call<'_, Option<Vec<u64>>> {
+        self.call(Access::Read, |_| at_once(self.store.count(tenants)))
+    }
+
+    fn load_notes(&self) -> Call<'_, Option<Vec<u8>>> {
+        self.call(Access::Read, |_| at_once(self.store.load_notes()))
+    }
+
+    fn save_notes(&self, notes: Vec<u8>) -> Call<'_, ()> {
+        self.call(Access::Write, |_| at_once(self.store.save_notes(notes)))
     }
 }
 

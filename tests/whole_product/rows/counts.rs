@@ -235,7 +235,7 @@ mod slow {
         const PADDING: usize = 20_000;
         let idle = |padding| {
             let rows = Vec::from_iter(TestRow::many(50).into_iter().map(|row| row.labelled(8).padded(padding)));
-            let fleet = filled(Setup::plain(1), 2, &rows);
+            let fleet = filled(Setup { compares_in_background: true, ..Setup::plain(1) }, 2, &rows);
             let scanned_before = scanned(&fleet);
             let cost = measure(&fleet, || fleet.advance(700 * SECOND));
             let scanned = scanned(&fleet) - scanned_before;

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use annulus::rows::ShardSizes;
+use annulus_core::rows::model::layout::Layout;
+use annulus_core::rows::model::record::Record;
 use annulus_testkit::cluster::runtime_file::FLIPPED;
 use futures_util::future::{self, join_all};
 use rand::RngExt as _;
@@ -27,8 +29,13 @@ pub(super) const ORDERLY: &[Episode] = episode_list![
     make_gateway_stale,
 ];
 
-pub(super) const CARELESS: &[Episode] =
-    episode_list![outlast_hand_over_timeout, roll_onto_empty_volumes, restart_sender, crash_during_join];
+pub(super) const CARELESS: &[Episode] = episode_list![
+    outlast_hand_over_timeout,
+    roll_onto_empty_volumes,
+    restart_sender,
+    crash_during_join,
+    overtake_joiner
+];
 
 pub(super) const MIGRATION: &[Episode] = episode_list![migrate];
 
@@ -170,6 +177,21 @@ async fn crash_during_join(fleet: &Fleet) {
     fleet.add(zones[1]);
     fleet.pause(Duration::ZERO..2 * SECOND).await;
     fleet.crash(instance, 20 * SECOND).await;
+}
+
+/// A joiner is down from when a layout names it until that is installed.
+async fn overtake_joiner(fleet: &Fleet) {
+    let joiner = fleet.take(fleet.add(fleet.some_zone()));
+    let id = format!("node-{}", *joiner);
+    let is_named = |layout: fn(&Record) -> &Layout| {
+        fleet.monitor.borrow().latest().is_some_and(|record| layout(&record).members.contains_key(&id))
+    };
+    fleet.until_or(20 * SECOND, || is_named(Record::latest)).await;
+    let is_pending = !is_named(|record| &record.installed);
+    fleet.kill(*joiner);
+    fleet.until_or(10 * SECOND, || is_named(|record| &record.installed)).await;
+    fleet.world.count("overtaken joiners", usize::from(is_pending && is_named(|record| &record.installed)));
+    fleet.restart(*joiner);
 }
 
 /// A gateway loses its central store and its gossip packets, but still reaches the instances.

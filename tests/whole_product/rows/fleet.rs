@@ -15,7 +15,7 @@ use annulus::config::{Config, StoreKind, StoreName};
 use annulus::rows::Replicated;
 use annulus::testing::{Cluster, RING};
 use annulus_testkit::cluster::runtime_file::{MIRROR, RuntimeFile};
-use annulus_testkit::rows::TestRow;
+use annulus_testkit::rows::{MemoryDisk, TestRow};
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
@@ -129,7 +129,7 @@ impl Fleet {
         self.rng.borrow_mut()
     }
 
-    /// Runs the cluster, and then finds the nodes that have become ready.
+    /// Runs the cluster, and then finds the nodes that have become ready. Their disks must keep their ids.
     pub(super) fn advance(&self, time: Duration) {
         self.cluster().advance(time);
         self.world.clock.set(self.cluster().elapsed());
@@ -137,6 +137,13 @@ impl Fleet {
             if self.world.service(number).is_some_and(|service| service.node.ready().is_ok()) {
                 self.world.machine_mut(number).has_been_ready = true;
                 self.world.note(format!("node-{number} is ready"));
+            }
+        }
+        for number in self.world.numbers(|machine| machine.has_been_ready) {
+            let id = self.world.service(number).and_then(|service| service.rows.disk());
+            let earlier = std::mem::replace(&mut self.world.machine_mut(number).disk_id, id);
+            if earlier.is_some() && earlier != id {
+                self.world.violate(format!("the disk of node-{number} has changed its id"));
             }
         }
     }
@@ -235,7 +242,14 @@ impl Fleet {
     /// Gives a stopped instance an empty disk.
     pub(super) fn empty_disk(&self, number: usize) {
         self.world.note(format!("node-{number} loses its disk"));
-        self.world.machine_mut(number).disk = self.setup.new_disk(&mut self.rng());
+        let disk = self.setup.new_disk(&mut self.rng());
+        self.attach(number, disk);
+    }
+
+    /// Gives a stopped instance another disk.
+    pub(super) fn attach(&self, number: usize, disk: MemoryDisk) {
+        self.world.machine_mut(number).disk = disk;
+        self.world.machine_mut(number).disk_id = None;
         self.set_disk_latency(number, self.setup.max_disk_latency);
     }
 
@@ -306,6 +320,9 @@ async fn serve(setup: Setup, world: Rc<World>, node: Node, number: usize, mut rn
     let mut builder = Replicated::<TestRow>::builder(&ring, NAME);
     if let Some(rule) = setup.omitted {
         builder = builder.omit_rule(rule);
+    }
+    if !setup.compares_in_background {
+        builder = builder.omit_background_comparison();
     }
     let is_gateway = GATEWAYS.contains(&number);
     let disk = world.machine(number).disk.clone();

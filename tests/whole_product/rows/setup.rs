@@ -28,6 +28,7 @@ pub(super) enum Strain {
     SlowStores,
     LargeRows,
     Expiry,
+    Snapshots,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +55,7 @@ pub(super) struct Setup {
     pub(super) included: f64,
     pub(super) strain: Option<Strain>,
     pub(super) omitted: Option<Rule>,
+    pub(super) compares_in_background: bool,
 }
 
 impl Setup {
@@ -75,6 +77,7 @@ impl Setup {
             included: 0.5,
             strain: None,
             omitted: None,
+            compares_in_background: false,
         }
     }
 
@@ -83,6 +86,7 @@ impl Setup {
         let is_zone_aware = seed % 3 != 2;
         let zones = if is_zone_aware && rng.random_ratio(1, 6) { 4 } else { 3 };
         let strain = match seed % 13 {
+            3 => Some(Strain::Snapshots),
             5 => Some(Strain::Expiry),
             7 => Some(Strain::FullDisks),
             8 => Some(Strain::SlowStores),
@@ -90,19 +94,20 @@ impl Setup {
             _ => None,
         };
         let fills_disks = strain == Some(Strain::FullDisks);
+        let restores = strain == Some(Strain::Snapshots);
         Self {
             stores: [Stores::Migrating, Stores::Gossip, Stores::Migrating, Stores::Central][seed as usize % 4],
             zones: &ZONES[..zones],
             is_zone_aware,
             instances: zones + usize::from(rng.random_ratio(1, 3)),
-            shard_size: *[0, 3].choose(&mut rng).filter(|_| !fills_disks).unwrap_or(&0),
+            shard_size: *[0, 3].choose(&mut rng).filter(|_| !fills_disks && !restores).unwrap_or(&0),
             has_old_rows: rng.random(),
             has_large_tenant: seed % 17 == 10 || strain == Some(Strain::SlowStores),
-            is_orderly: seed % 5 == 4 && !fills_disks && strain != Some(Strain::Expiry),
+            is_orderly: seed % 5 == 4 && !fills_disks && !restores && strain != Some(Strain::Expiry),
             relocates: rng.random(),
             max_link_delay: *[SECOND / 500, SECOND / 50, SECOND / 20].choose(&mut rng).unwrap(),
             max_disk_latency: *[SECOND / 200, SECOND / 25].choose(&mut rng).unwrap(),
-            included: if fills_disks { 1.0 } else { *[0.0, 0.5, 1.0].choose(&mut rng).unwrap() },
+            included: if fills_disks || restores { 1.0 } else { *[0.0, 0.5, 0.5, 1.0, 1.0].choose(&mut rng).unwrap() },
             strain,
             ..Self::plain(seed)
         }

@@ -1,5 +1,5 @@
-//! Full disks, slow stores, rows beyond the limit, and expiry during an outage. Each episode ends only once the fleet
-//! has coped.
+//! Full disks, slow stores, rows beyond the limit, expiry during an outage, and restored snapshots. Each episode ends only
+//! once the fleet has coped.
 
 use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
@@ -24,6 +24,7 @@ pub(super) fn episodes(strain: Strain) -> &'static [Episode] {
         Strain::SlowStores => episode_list![scale_up_slowly],
         Strain::LargeRows => episode_list![grow_a_row, join, remove_one, deploy],
         Strain::Expiry => episode_list![expire_during_an_outage, join],
+        Strain::Snapshots => episode_list![restore_snapshots],
     }
 }
 
@@ -130,4 +131,29 @@ async fn expire_during_an_outage(fleet: &Fleet) {
     fleet.until(|| !fleet.world.instances().iter().any(has_rows)).await;
     fleet.world.count("expiries during an outage", 1);
     fleet.restart(*instance);
+}
+
+/// Two instances in turn start from snapshots that lack writes, and may lack a change of the layout.
+async fn restore_snapshots(fleet: &Fleet) {
+    for zone in fleet.some_zones(2) {
+        let instance = fleet.hold_one(zone, Kind::Ready).await;
+        let id = fleet.disk_id(*instance);
+        let snapshot = fleet.world.machine(*instance).disk.snapshot();
+        let rows =
+            Vec::from_iter(TestRow::many(40).into_iter().map(|row| fleet.world.ledger.borrow_mut().issue(TENANT, row)));
+        if fleet.rng().random() {
+            fleet.until_ready(fleet.add(fleet.some_zone())).await;
+        }
+        put(fleet, &rows).await.unwrap();
+        fleet.world.ledger.borrow_mut().acknowledge(TENANT, &rows);
+        fleet.pause(15 * SECOND..30 * SECOND).await;
+        fleet.kill(*instance);
+        fleet.attach(*instance, snapshot);
+        fleet.restart_within(*instance, 5 * SECOND).await;
+        fleet.until_ready(*instance).await;
+        if fleet.disk_id(*instance) == id {
+            fleet.world.violate(format!("the snapshot of node-{} was not noticed", *instance));
+        }
+        fleet.world.count("restored snapshots", 1);
+    }
 }

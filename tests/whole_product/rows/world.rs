@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use annulus::rows::{Replicated, RowKey};
 use annulus::{Node, RingHandle};
+use annulus_core::rows::model::layout::DiskId;
 use annulus_core::rows::procedures::Rows;
 use annulus_testkit::rows::{DiskState, MemoryDisk, TestRow};
 
@@ -20,6 +21,8 @@ pub(super) struct Machine {
     /// `None` for a gateway.
     pub(super) zone: Option<&'static str>,
     pub(super) disk: MemoryDisk,
+    /// The id with which the disk has been ready.
+    pub(super) disk_id: Option<DiskId>,
     pub(super) disk_state: DiskState,
     /// `None` while the node is stopped, and until its rows have started.
     pub(super) service: Option<Service>,

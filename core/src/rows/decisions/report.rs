@@ -133,7 +133,7 @@ mod tests {
         assert!(changing(None).is_fine());
 
         let blocked = [Some("d: its store fails"); 3].map(changing);
-        let text = "a change cannot finish: d joins; 1 row copied, at most 7 left; waits for d; blocked by d: its store \
+        let text = "a change cannot finish: d joins; 1 row copied, about 7 left; waits for d; blocked by d: its store \
                     fails";
         assert_eq!(fault_after(&blocked), Some(Fault { fails_requests: false, text: text.to_owned() }));
         assert!(!blocked[0].is_fine());

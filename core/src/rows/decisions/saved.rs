@@ -56,6 +56,15 @@ impl Saved {
         self.record = Some(record.clone());
     }
 
+    /// Replaces the id `disk`, unless that has been done. The votes belong to the old id.
+    pub fn renew(&mut self, disk: DiskId, new_disk: DiskId) {
+        if self.disk == disk {
+            self.disk = new_disk;
+            self.promised = Ballot::default();
+            self.accepted = None;
+        }
+    }
+
     /// Promises a ballot for the step after `stamp`, and accepts `next` if it is given. A higher promise prevents both.
     pub fn vote(&mut self, stamp: Option<Stamp>, ballot: Ballot, next: Option<Record>) {
         // Every later proposer would have to repeat a record that no instance can learn.

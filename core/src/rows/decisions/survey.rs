@@ -81,6 +81,13 @@ impl Survey {
         self.record.as_ref().is_some_and(|record| record.has_quorum(|disk| self.responds(disk)))
     }
 
+    /// Returns whether all other members of the pending layout have pulled their essential keys.
+    #[must_use]
+    pub fn have_others_essentials(&self, own: DiskId) -> bool {
+        let has_them = |disk| disk == own || self.report_of(disk).is_some_and(|report| report.has_essentials);
+        self.record.as_ref().is_some_and(|record| record.latest().members.values().all(|member| has_them(member.disk)))
+    }
+
     /// Returns whether every instance of the ring has said that it has no record.
     #[must_use]
     pub fn is_unfounded(&self) -> bool {

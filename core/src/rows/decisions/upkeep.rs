@@ -44,11 +44,13 @@ impl Chore {
     }
 }
 
-/// The state of a process's work on its disk. None of it is saved, because a comparison can always be repeated.
+/// The state of a process's work on its disk. None of it is saved, unlike its [notes](super::notes).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Upkeep {
     /// The step of the last pending layout for which it has pulled.
     pub pulled: Option<Step>,
+    /// The step of the last pending layout for which it has pulled at least the essential keys.
+    pub pulled_essentials: Option<Step>,
     /// The progress of the pull for the pending layout.
     pub progress: Progress,
     /// Whether it has pulled or repaired all its keys in the installed layout.
@@ -73,6 +75,7 @@ impl Upkeep {
     pub fn new(record: Option<&Record>) -> Self {
         Self {
             pulled: None,
+            pulled_essentials: None,
             progress: Progress::default(),
             has_rows: false,
             repair: Chore::DUE,
@@ -84,13 +87,23 @@ impl Upkeep {
         }
     }
 
+    /// Follows the saving of another disk id, which makes this a new member.
+    pub const fn start_over(&mut self) {
+        self.pulled = None;
+        self.pulled_essentials = None;
+        self.has_rows = false;
+        self.is_known = false;
+        self.repair.demand();
+        self.sweep.demand();
+    }
+
     /// Follows the saving of a later record.
     pub fn advance(&mut self, disk: DiskId, before: Option<&Record>, after: &Record) {
         self.progress = Progress::default();
         self.sweep.demand();
         let is_member = after.installed.names(disk);
         let was_member = before.is_some_and(|before| before.installed.names(disk));
-        if before.is_none_or(|before| before.installed != after.installed || before.begun != after.begun) {
+        if before.is_none_or(|before| after.has_installed_since(before)) {
             // A pull covers only the keys that change. For a new member, those are all.
             self.has_rows = self.pulled == Some(after.begun) && (self.has_rows || !was_member);
             // Before a founding has ended, a row may be on one disk only, which a pull need not ask.

@@ -1,14 +1,29 @@
 //! The interface through which the procedures call a store, without knowing the type of its rows.
 
-use futures_util::future::BoxFuture;
-use futures_util::{FutureExt as _, TryFutureExt as _};
+use std::ops::Range;
+use std::sync::Arc;
 
-use super::encoding::{Entry, MAX_STORED_ROW, key_of};
-use super::message::Failure;
-use super::row::{RowKey, RowStore, ScannedRow};
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, ok};
+
+use super::encoding::{Entry, key_of};
+use super::log::LogPage;
+use super::message::{Failure, TenantRows};
+use super::row::{RowKey, ScannedRow};
+use super::selection::{Position, Selection};
+use super::view::View;
+
+/// The number of calls that one request makes side by side. A store may run them one after another.
+pub(crate) const MAX_CONCURRENT: usize = 64;
 
 /// The result of a call to a store.
 pub type Call<'a, T> = BoxFuture<'a, Result<T, Failure>>;
+
+/// The result of one part of a merge.
+pub type Outcome = Result<(), Failure>;
+
+/// The result for one key of a [`Lookup`].
+pub type Found = Result<Option<ScannedRow<Entry>>, Failure>;
 
 /// The reason for a merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,8 +34,43 @@ pub enum Origin {
     Copy,
 }
 
-/// The rows that a scan asks for.
+/// Single rows that are read in one call.
 #[derive(Clone, Debug)]
+pub struct Lookup {
+    /// The rows' tenants and keys.
+    pub keys: Arc<[Position]>,
+    /// The size at which the result takes no further row.
+    pub max_bytes: usize,
+    /// See [`Scan::needs_expiry`].
+    pub needs_expiry: bool,
+}
+
+impl Lookup {
+    /// Takes results until their size reaches `max_bytes`.
+    pub(crate) fn limit(&self, results: impl IntoIterator<Item = Found>) -> Vec<Found> {
+        let mut taken = Vec::new();
+        let mut bytes = 0;
+        for found in results {
+            if let Ok(Some(Ok(row))) = &found {
+                bytes += row.size();
+            }
+            taken.push(found);
+            if bytes >= self.max_bytes {
+                break;
+            }
+        }
+        taken
+    }
+}
+
+/// The keys that a pass wants.
+pub struct Filter {
+    pub(crate) view: Arc<View>,
+    pub(crate) selection: Selection,
+}
+
+/// The rows that a scan asks for.
+#[derive(Clone)]
 pub struct Scan {
     /// The rows' tenant.
     pub tenant: String,
@@ -34,6 +84,8 @@ pub struct Scan {
     pub max_bytes: usize,
     /// Whether the rows must come with their expiry, for which a store has to decode them.
     pub needs_expiry: bool,
+    /// A store may leave out the rows that this does not select.
+    pub filter: Option<Arc<Filter>>,
 }
 
 /// The result of a scan.
@@ -43,7 +95,7 @@ pub struct Scanned {
     pub rows: Vec<ScannedRow<Entry>>,
     /// Where the next scan begins, or `None` at the end of the range.
     pub next: Option<RowKey>,
-    bytes: usize,
+    pub(super) bytes: usize,
 }
 
 impl Scanned {
@@ -64,11 +116,15 @@ impl Scanned {
     }
 }
 
-/// A store of encoded rows. Methods without a comment are those of [`RowStore`].
+/// A store of encoded rows. Methods without a comment are those of [`RowStore`](super::row::RowStore).
+///
+/// Only the included store has a log, notes and counts. The defaults are those of a store without them.
 #[allow(missing_docs)]
 pub trait AnyStore: Send + Sync {
-    /// Stores the other rows even if one is refused.
-    fn merge<'a>(&'a self, tenant: &'a str, rows: Vec<Entry>, origin: Origin) -> Call<'a, ()>;
+    /// Returns the outcome of each part. Stores the other rows even if one is refused.
+    fn merge(&self, parts: Vec<TenantRows>, origin: Origin) -> Call<'_, Vec<Outcome>>;
+    /// Returns the results for the first keys, and at least one.
+    fn look_up(&self, lookup: Lookup) -> Call<'_, Vec<Found>>;
     fn scan<'a>(&'a self, scan: &'a Scan) -> Call<'a, Scanned>;
     fn remove<'a>(&'a self, tenant: &'a str, keys: Vec<RowKey>) -> Call<'a, ()>;
     fn tenants<'a>(&'a self, after: &'a str, limit: usize) -> Call<'a, Vec<String>>;
@@ -79,71 +135,29 @@ pub trait AnyStore: Send + Sync {
     fn lack_of_room(&self) -> Option<String> {
         None
     }
-}
 
-/// Makes a [`RowStore`] an [`AnyStore`].
-pub(super) struct Typed<S>(pub(super) S);
-
-impl<S: RowStore> AnyStore for Typed<S> {
-    fn merge<'a>(&'a self, tenant: &'a str, rows: Vec<Entry>, _: Origin) -> Call<'a, ()> {
-        let merged = async move {
-            let mut decoded = Vec::with_capacity(rows.len());
-            let mut outcome = Ok(());
-            for entry in rows {
-                match entry.decode_whole() {
-                    Ok(row) => decoded.push(row),
-                    Err(reason) => outcome = Err(Failure::bad_row(tenant, &entry.key, &reason)),
-                }
-            }
-            if !decoded.is_empty() {
-                self.0.merge(tenant, decoded).await.map_err(Failure::store)?;
-            }
-            outcome
-        };
-        merged.boxed()
+    /// Returns the number of the log's next entry. All earlier ones are synced. Must not block.
+    fn log_end(&self) -> Option<u64> {
+        None
     }
 
-    fn scan<'a>(&'a self, scan: &'a Scan) -> Call<'a, Scanned> {
-        let scanned = async move {
-            let mut scanned = Scanned::default();
-            let mut from = scan.from.clone();
-            // The store cannot stop at the end of a range. Calls that begin small read few rows beyond it.
-            let mut limit = if scan.until.is_some() { 1 } else { scan.limit };
-            loop {
-                let rows = self.0.scan(&scan.tenant, &from, limit).await.map_err(Failure::store)?;
-                if rows.is_empty() {
-                    return Ok(scanned);
-                }
-                for row in rows {
-                    let row = row.and_then(|row| Entry::encode(&row, MAX_STORED_ROW));
-                    if *key_of(&row) < from {
-                        let rule = "scan must return rows in the order of their keys' bytes, and none below `from`";
-                        return Err(Failure::store(rule));
-                    }
-                    from = key_of(&row).successor();
-                    if !scanned.push(scan, row) {
-                        return Ok(scanned);
-                    }
-                }
-                limit = limit.saturating_mul(8).min(scan.limit - scanned.rows.len());
-            }
-        };
-        scanned.boxed()
+    /// Returns the first entries in a range of the log, or `None` if it lacks them.
+    fn read_log(&self, _numbers: Range<u64>) -> Call<'_, Option<LogPage>> {
+        ok(None).boxed()
     }
 
-    fn remove<'a>(&'a self, tenant: &'a str, keys: Vec<RowKey>) -> Call<'a, ()> {
-        async move { self.0.remove(tenant, keys).await }.map_err(Failure::store).boxed()
+    /// Returns the number of rows of each tenant, without reading them.
+    fn count(&self, _tenants: Vec<String>) -> Call<'_, Option<Vec<u64>>> {
+        ok(None).boxed()
     }
 
-    fn tenants<'a>(&'a self, after: &'a str, limit: usize) -> Call<'a, Vec<String>> {
-        async move { self.0.tenants(after, limit).await }.map_err(Failure::store).boxed()
+    /// Returns the bytes of the last [`save_notes`](Self::save_notes).
+    fn load_notes(&self) -> Call<'_, Option<Vec<u8>>> {
+        ok(None).boxed()
     }
 
-    fn load_record(&self) -> Call<'_, Option<Vec<u8>>> {
-        async move { self.0.load_record().await }.map_err(Failure::store).boxed()
-    }
-
-    fn save_record(&self, record: Vec<u8>) -> Call<'_, ()> {
-        async move { self.0.save_record(record).await }.map_err(Failure::store).boxed()
+    /// Replaces the encoded [`Notes`](crate::rows::decisions::notes::Notes), and returns when they are on disk.
+    fn save_notes(&self, _notes: Vec<u8>) -> Call<'_, ()> {
+        ok(()).boxed()
     }
 }

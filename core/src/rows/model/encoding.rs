@@ -84,11 +84,21 @@ impl Entry {
     /// collision lasts.
     pub fn digest(&self, tenant: &str, salt: u64) -> u64 {
         let sorted = from_payload::<Value>(&self.bytes).and_then(|value| to_payload(&value));
-        let mut hasher = SipHasher13::new_with_keys(salt, tenant.len() as u64);
-        hasher.write(tenant.as_bytes());
-        hasher.write(sorted.as_ref().unwrap_or(&self.bytes));
-        hasher.finish()
+        hash(tenant, sorted.as_ref().unwrap_or(&self.bytes), salt)
     }
+
+    /// Returns a hash of the bytes as they are. All replicas get the same bytes from one put.
+    #[must_use]
+    pub fn fingerprint(&self, tenant: &str) -> u64 {
+        hash(tenant, &self.bytes, 0)
+    }
+}
+
+fn hash(tenant: &str, bytes: &[u8], salt: u64) -> u64 {
+    let mut hasher = SipHasher13::new_with_keys(salt, tenant.len() as u64);
+    hasher.write(tenant.as_bytes());
+    hasher.write(bytes);
+    hasher.finish()
 }
 
 /// Returns a row's expiry, since the Unix epoch.

@@ -110,6 +110,19 @@ impl Layout {
         }
     }
 
+    /// Returns the tenants whose keys lie on other instances in `other`, or `None` if any tenant's can.
+    pub(crate) fn moved_tenants(&self, other: &Self) -> Option<BTreeSet<String>> {
+        let keeps_place = |(id, member): (&String, &Member)| {
+            other.members.get(id).is_some_and(|other| other.zone == member.zone && other.tokens == member.tokens)
+        };
+        let has_same_ring = self.members.len() == other.members.len() && self.members.iter().all(keeps_place);
+        let has_same_rules =
+            self.replication == other.replication && self.shard_sizes.default == other.shard_sizes.default;
+        let named = self.shard_sizes.tenants.keys().chain(other.shard_sizes.tenants.keys());
+        let resized = named.filter(|tenant| self.shard_size(tenant) != other.shard_size(tenant));
+        (has_same_ring && has_same_rules).then(|| resized.cloned().collect())
+    }
+
     /// Checks that every key has its replicas in different domains.
     ///
     /// # Errors

@@ -10,8 +10,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::encoding::Entry;
+use super::encoding::{Entry, key_of};
 use super::layout::{DiskId, Member, Replication};
+use super::log::{LogPage, Mark};
 use super::record::{Record, Stamp};
 use super::row::{RowKey, ScannedRow};
 use super::selection::{Position, Selection};
@@ -57,16 +58,16 @@ pub struct Request {
     /// That record, if the receiver has said that it is behind.
     pub record: Option<ByteBuf>,
     pub body: Body,
+    /// Further requests of the same [kind](Body::kind).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub more: Vec<Body>,
 }
 
 impl Request {
     /// Returns the size of the encoded rows and of the record in this request.
     #[must_use]
     pub fn carried_bytes(&self) -> usize {
-        let rows = match &self.body {
-            Body::Put { rows, .. } => rows.iter().map(|row| row.bytes.len()).sum(),
-            _ => 0,
-        };
+        let rows: usize = [&self.body].into_iter().chain(&self.more).map(Body::carried_bytes).sum();
         rows + self.record.as_ref().map_or(0, |record| record.len())
     }
 }
@@ -78,6 +79,9 @@ pub struct Response {
     /// That record, if the caller is behind.
     pub record: Option<ByteBuf>,
     pub result: Result<Reply, Failure>,
+    /// The results of the first of the further requests. The caller sends the others again, each in its own message.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub more: Vec<Result<Reply, Failure>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +103,9 @@ pub enum Body {
     /// Asks for a [`Report`], and says whether writes to the receiver have failed.
     Probe {
         has_missed_writes: bool,
+        /// The caller's disk, if it has a log.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        from: Option<DiskId>,
     },
     /// Says that these members may be removed while they do not respond.
     Dismiss(BTreeSet<DiskId>),
@@ -130,6 +137,36 @@ pub enum Body {
     Tenants {
         after: Option<String>,
     },
+    /// Asks for a page of the log, with the keys that either layout gives to `reader`.
+    Log {
+        reader: DiskId,
+        from: Mark,
+    },
+}
+
+/// The kinds of requests that can share a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// A client's put.
+    Put,
+    /// A read of one key.
+    Get,
+}
+
+impl Body {
+    /// Returns the kind of a request that can share a message.
+    #[must_use]
+    pub fn kind(&self) -> Option<Kind> {
+        match self {
+            Self::Put { holder: None, .. } => Some(Kind::Put),
+            Self::Read { from, until: Some(until), .. } if until.follows(from) => Some(Kind::Get),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn carried_bytes(&self) -> usize {
+        if let Self::Put { rows, .. } = self { rows.iter().map(Entry::size).sum() } else { 0 }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,6 +195,20 @@ pub enum Reply {
     },
     /// In the order of their bytes. The list is empty only at the end.
     Tenants(Vec<String>),
+    Log {
+        /// `None` if the log no longer has these entries.
+        page: Option<LogPage>,
+        end: Mark,
+    },
+}
+
+impl Reply {
+    /// Drops the rows that come before those of a read. Returns `false` if the reply ends before them too.
+    pub(crate) fn advance_to(&mut self, request: &Body) -> bool {
+        let (Self::Rows { rows, next }, Body::Read { from, .. }) = (self, request) else { return true };
+        rows.retain(|row| key_of(row) >= from);
+        next.as_ref().is_none_or(|next| next > from)
+    }
 }
 
 /// The reason why a request has no reply.
@@ -189,6 +240,12 @@ impl Failure {
     /// Returns the failure of a store.
     pub fn store(error: impl Display) -> Self {
         Self::Store(shorten(&format!("{error:#}"), 500))
+    }
+
+    /// Returns the failure of a call that has panicked.
+    #[must_use]
+    pub fn panicked() -> Self {
+        Self::store("a call has panicked")
     }
 
     pub(crate) fn bad_row(tenant: &str, key: &RowKey, reason: &str) -> Self {
@@ -278,6 +335,9 @@ pub struct Report {
     pub replication: Replication,
     /// Whether it has pulled for the pending layout.
     pub has_pulled: bool,
+    /// Whether it has pulled at least the keys of [`Selection::Essential`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_essentials: bool,
     /// Whether it has compared its keys in the installed layout with a quorum since it started.
     pub has_rows: bool,
     /// Whether it may have missed writes since then.
@@ -300,12 +360,18 @@ pub struct Report {
     pub dismissed: BTreeSet<DiskId>,
     /// Its time since the Unix epoch.
     pub clock: Duration,
+    /// The end of its log, if its store has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<Mark>,
+    /// How far it has read the caller's log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen: Option<Mark>,
 }
 
 /// How far a pull has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Progress {
     pub copied: u64,
-    /// The number of rows that the member gains, once the sources have counted them.
+    /// The number of rows that the member gains, once the sources have counted or estimated them.
     pub total: Option<u64>,
 }

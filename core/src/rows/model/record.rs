@@ -90,6 +90,12 @@ impl Record {
         self.pending.as_ref().unwrap_or(&self.installed)
     }
 
+    /// Returns whether a layout has been installed since an earlier record.
+    #[must_use]
+    pub fn has_installed_since(&self, earlier: &Self) -> bool {
+        self.installed != earlier.installed || self.begun != earlier.begun
+    }
+
     /// Iterates over the installed layout and the pending one.
     pub fn layouts(&self) -> impl Iterator<Item = &Layout> {
         [&self.installed].into_iter().chain(&self.pending)

@@ -7,7 +7,8 @@ use std::time::SystemTime;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::any_store::{AnyStore, Typed};
+use super::any_store::AnyStore;
+use super::typed_store::Typed;
 use crate::ring::key_hash;
 use crate::wording::shorten;
 
@@ -65,6 +66,11 @@ impl RowKey {
     /// Returns the lowest key above this one.
     pub(crate) fn successor(&self) -> Self {
         Self([&self.0[..], &[0]].concat())
+    }
+
+    /// Returns whether this is the lowest key above `other`.
+    pub(crate) fn follows(&self, other: &Self) -> bool {
+        self.0.strip_suffix(&[0]) == Some(&other.0)
     }
 
     /// Returns the first four bytes. Zeros fill up a shorter key, so that ring keys have the order of their keys.
@@ -177,6 +183,6 @@ pub trait RowStore: Send + Sync + 'static {
     where
         Self: Sized,
     {
-        Arc::new(Typed(self))
+        Arc::new(Typed::new(self))
     }
 }

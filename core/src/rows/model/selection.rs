@@ -15,6 +15,12 @@ pub struct Position {
     pub(crate) key: RowKey,
 }
 
+impl Position {
+    pub(crate) fn first_of(tenant: String) -> Self {
+        Self { tenant, key: RowKey::default() }
+    }
+}
+
 /// A set of keys. A `source` is always one of their replicas in the installed layout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
@@ -36,16 +42,39 @@ pub enum Selection {
         source: DiskId,
         sources: BTreeSet<DiskId>,
     },
+    /// The changing keys that `receiver` gains, or of which several replicas change.
+    ///
+    /// Of any other changing key, a majority of the pending replicas has each acknowledged row once the single new one
+    /// has pulled: that one, and all but at most one of the earlier majority.
+    Essential {
+        receiver: DiskId,
+        source: DiskId,
+    },
+    /// The keys that the latest layout does not give to `holder`, of these tenants or of all.
+    Foreign {
+        holder: DiskId,
+        tenants: Option<BTreeSet<String>>,
+    },
+    /// Exactly these keys.
+    Keys(BTreeSet<Position>),
 }
 
 impl Selection {
-    /// Returns whether the set has a tenant's ring key.
+    /// Returns whether the set has a tenant's ring key. This does not narrow [`Selection::Keys`].
     #[must_use]
     pub fn has_key(&self, shards: &Shards<'_>, ring_key: u32) -> bool {
         let before = || shards.installed.replicas(ring_key);
         let after = || shards.latest().replicas(ring_key);
         match self {
-            Self::All => true,
+            Self::All | Self::Keys(_) => true,
+            Self::Foreign { holder, .. } => !after().contains(holder),
+            Self::Essential { receiver, source } => {
+                let before = before();
+                let after = after();
+                let staying = before.iter().filter(|disk| after.contains(disk)).count();
+                let is_minor = before.contains(receiver) && before.len() == after.len() && staying + 1 >= after.len();
+                !is_minor && before.contains(source) && after.contains(receiver)
+            }
             Self::Changing { receiver, source } => {
                 let before = before();
                 let after = after();
@@ -63,11 +92,25 @@ impl Selection {
         }
     }
 
+    /// Returns the only tenants of which the set can have keys, if the layouts tell.
+    pub(crate) fn tenants<'a>(&'a self, view: &'a View) -> Option<&'a BTreeSet<String>> {
+        match self {
+            Self::Changing { .. } | Self::Gained { .. } | Self::Essential { .. } => view.moving_tenants.as_ref(),
+            Self::Foreign { tenants, .. } => tenants.as_ref(),
+            Self::All | Self::Shared { .. } | Self::Keys(_) => None,
+        }
+    }
+
     /// Returns `false` if the set has no key of a tenant.
-    pub(crate) fn may_have_keys(&self, shards: &Shards<'_>) -> bool {
+    pub(crate) fn may_have_keys(&self, view: &View, tenant: &str, shards: &Shards<'_>) -> bool {
+        if self.tenants(view).is_some_and(|tenants| !tenants.contains(tenant)) {
+            return false;
+        }
         match *self {
-            Self::All => true,
-            Self::Changing { receiver, source } | Self::Gained { receiver, source, .. } => {
+            Self::All | Self::Foreign { .. } | Self::Keys(_) => true,
+            Self::Changing { receiver, source }
+            | Self::Gained { receiver, source, .. }
+            | Self::Essential { receiver, source } => {
                 shards.installed.contains(source) && shards.latest().contains(receiver)
             }
             Self::Shared { receiver, source } => {

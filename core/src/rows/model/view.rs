@@ -1,6 +1,6 @@
 //! A record, prepared for lookups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,8 @@ pub struct View {
     /// The record.
     pub record: Arc<Record>,
     pub(crate) encoded: Vec<u8>,
+    /// The tenants whose replicas the pending layout changes, or `None` if that can be any.
+    pub(crate) moving_tenants: Option<BTreeSet<String>>,
     installed: Index,
     pending: Option<Index>,
     targets: BTreeMap<DiskId, Target>,
@@ -39,8 +41,11 @@ impl View {
             disk: member.disk,
             addr: member.addr.as_str().into(),
         };
+        let keeps_disk = |(id, member): (&String, &Member)| record.disks_of(id).all(|disk| disk == member.disk);
+        let keeps_disks = record.installed.members.iter().all(keeps_disk);
         Ok(Arc::new(Self {
             encoded,
+            moving_tenants: record.installed.moved_tenants(record.latest()).filter(|_| keeps_disks),
             installed: Index::new(&record.installed),
             pending: record.pending.as_ref().map(Index::new),
             targets: members.map(|(id, member)| (member.disk, target(id, member))).collect(),
@@ -203,6 +208,14 @@ impl Need {
     /// Iterates over the disks to ask.
     pub fn disks(&self) -> impl Iterator<Item = DiskId> {
         self.domains.iter().flatten().copied()
+    }
+
+    /// Iterates over just enough disks, at the lowest cost. `turn` rotates the choice among equal ones.
+    pub(crate) fn cheapest(&self, turn: usize, cost: impl Fn(DiskId) -> u32) -> impl Iterator<Item = DiskId> {
+        let mut domains: SmallVec<[&Disks; 3]> = self.domains.iter().collect();
+        domains.rotate_left(turn.checked_rem(self.domains.len()).unwrap_or(0));
+        domains.sort_by_key(|domain| domain.iter().copied().map(&cost).sum::<u32>());
+        domains.into_iter().take(self.required).flatten().copied()
     }
 
     /// Returns whether the disks for which `counts` is `true` are enough.

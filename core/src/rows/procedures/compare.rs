@@ -5,6 +5,7 @@
 //! Sources are asked one after another, so that each row is copied once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Rows;
@@ -12,7 +13,6 @@ use super::exchange::id_of;
 use super::replica::Replica;
 use super::unreadable::Unreadable;
 use crate::rows::decisions::survey::list_causes;
-use crate::rows::model::any_store::Origin;
 use crate::rows::model::encoding::Entry;
 use crate::rows::model::layout::DiskId;
 use crate::rows::model::message::{Body, Comparison, Failure, Page, Reply, TenantRows};
@@ -27,8 +27,18 @@ pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) enum Purpose {
     /// To get the keys whose replicas the pending layout changes.
     Pull,
-    /// To get the keys of the installed layout.
+    /// To get the [essential](Selection::Essential) ones among them.
+    PullEssentials,
+    /// To get the keys of the installed layout, from the logs where that is possible.
     Repair,
+    /// The same without the logs, against damaged disks.
+    Audit,
+}
+
+impl Purpose {
+    const fn is_pull(self) -> bool {
+        matches!(self, Self::Pull | Self::PullEssentials)
+    }
 }
 
 impl Rows {
@@ -36,7 +46,7 @@ impl Rows {
     ///
     /// # Errors
     /// Returns the causes if that has not succeeded with a quorum, or with every member during a founding.
-    pub(super) async fn compare(&self, replica: &Replica, view: &View, purpose: Purpose) -> Result<(), String> {
+    pub(super) async fn compare(&self, replica: &Replica, view: &Arc<View>, purpose: Purpose) -> Result<(), String> {
         let own = replica.disk_id();
         let record = &view.record;
         let mut compared = BTreeSet::from([own]);
@@ -44,7 +54,7 @@ impl Rows {
         let mut unreadable = Unreadable::default();
         for source in self.sources(replica, view) {
             // A quorum has every acknowledged row. A repair also spreads the writes that failed halfway.
-            if purpose == Purpose::Pull
+            if purpose.is_pull()
                 && record.has_quorum(|disk| compared.contains(&disk))
                 && unreadable.obstacle(view, &compared).is_none()
             {
@@ -58,12 +68,12 @@ impl Rows {
                 Err(failure) => _ = causes.insert(id_of(view, source), failure.to_string()),
             }
         }
-        let is_enough = match record.is_open || purpose == Purpose::Pull {
+        let is_enough = match record.is_open || purpose.is_pull() {
             true => record.has_quorum(|disk| compared.contains(&disk)),
             false => record.installed.members.values().all(|member| compared.contains(&member.disk)),
         };
         if is_enough {
-            return unreadable.obstacle(view, &compared).filter(|_| purpose == Purpose::Pull).map_or(Ok(()), Err);
+            return unreadable.obstacle(view, &compared).filter(|_| purpose.is_pull()).map_or(Ok(()), Err);
         }
         let survey = self.survey();
         for (id, member) in record.installed.members.iter().filter(|(_, member)| !compared.contains(&member.disk)) {
@@ -74,7 +84,7 @@ impl Rows {
     }
 
     /// Returns the other members of the installed layout that respond, by zone, beginning with this one's.
-    fn sources(&self, replica: &Replica, view: &View) -> Vec<DiskId> {
+    pub(super) fn sources(&self, replica: &Replica, view: &View) -> Vec<DiskId> {
         let own = replica.disk_id();
         let own_zone = view.record.latest().members.get(&replica.id).map(|member| &member.zone);
         let survey = self.survey();
@@ -84,10 +94,11 @@ impl Rows {
         sources.into_iter().map(|member| member.disk).collect()
     }
 
-    async fn compare_with(
+    /// Copies the rows that this replica lacks from one source.
+    pub(super) async fn compare_with(
         &self,
         replica: &Replica,
-        view: &View,
+        view: &Arc<View>,
         purpose: Purpose,
         source: DiskId,
         unreadable: &mut Unreadable,
@@ -95,13 +106,43 @@ impl Rows {
         let receiver = replica.disk_id();
         let selection = match purpose {
             Purpose::Pull => Selection::Changing { receiver, source },
-            Purpose::Repair => Selection::Shared { receiver, source },
+            Purpose::PullEssentials => Selection::Essential { receiver, source },
+            Purpose::Repair | Purpose::Audit => Selection::Shared { receiver, source },
         };
+        let survey = self.survey();
+        let Some(report) = survey.report_of(source).filter(|report| report.log.is_some() && !purpose.is_pull()) else {
+            return self.copy(replica, view, source, &selection, unreadable).await;
+        };
+        self.follow(replica, view, source).await?;
+        if purpose == Purpose::Repair && replica.state.lock().notes.covers(source) {
+            return Ok(());
+        }
+        replica.update_at(view, |state| state.notes.begin_comparison(report))?;
+        match self.copy(replica, view, source, &selection, unreadable).await {
+            Ok(()) => replica.update_at(view, |state| state.notes.finish_comparison(source)),
+            Err(refusal @ Failure::BadRow(_)) => {
+                replica.update_at(view, |state| state.notes.doubt(source)).and(Err(refusal))
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Copies the selected rows of which a source has another version.
+    pub(super) async fn copy(
+        &self,
+        replica: &Replica,
+        view: &Arc<View>,
+        source: DiskId,
+        selection: &Selection,
+        unreadable: &mut Unreadable,
+    ) -> Result<(), Failure> {
+        let receiver = replica.disk_id();
+        let is_pull = matches!(selection, Selection::Changing { .. } | Selection::Essential { .. });
         let mut refusal = None;
         let mut next = Some(Position::default());
         while let Some(from) = next {
             let began = self.now();
-            let own = replica.walk(view, &selection, from.clone(), None).await?;
+            let own = replica.walk(view, selection, from.clone(), None).await?;
             let salt = self.host.random();
             let digests =
                 own.tenants.iter().flat_map(|part| part.rows.iter().map(|row| row.digest(&part.tenant, salt)));
@@ -123,13 +164,13 @@ impl Rows {
                 rows.retain(|row| !own.unreadable.iter().any(|at| at.key == row.key && at.tenant == *tenant));
             }
             let copied = page.rows();
-            match replica.merge(page.tenants, Origin::Copy).await {
+            match replica.merge_copies(Some(view.stamp()), page.tenants).await {
                 // The other rows are still copied.
                 Err(failure @ Failure::BadRow(_)) => refusal = Some(failure),
                 other => other?,
             }
             replica.state.lock().rows_copied += copied;
-            let pulled = if purpose == Purpose::Pull { copied } else { 0 };
+            let pulled = if is_pull { copied } else { 0 };
             replica.update_at(view, |state| state.upkeep.progress.copied += pulled)?;
             unreadable.note(receiver, own.unreadable)?;
             unreadable.note(source, page.unreadable)?;
@@ -137,28 +178,6 @@ impl Rows {
             self.rest_since(began).await;
         }
         refusal.map_or(Ok(()), Err)
-    }
-
-    /// Asks the sources how many rows this replica gains, and records that for the status.
-    pub(super) async fn count_gained(&self, replica: &Replica, view: &View) -> Result<(), Failure> {
-        let receiver = replica.disk_id();
-        let sources = BTreeSet::from_iter(self.sources(replica, view));
-        let mut total: u64 = 0;
-        for source in sources.iter().copied() {
-            let selection = Selection::Gained { receiver, source, sources: sources.clone() };
-            let mut from = Some(Position::default());
-            while let Some(position) = from {
-                let began = self.now();
-                let count = Body::Count { selection: selection.clone(), from: position };
-                let Reply::Count { rows, next } = self.ask(view, source, &count, began + PAGE_TIMEOUT).await? else {
-                    return Err(Failure::unexpected_reply());
-                };
-                total = total.saturating_add(rows);
-                from = next;
-                self.rest_since(began).await;
-            }
-        }
-        replica.update_at(view, |state| state.upkeep.progress.total = Some(total))
     }
 
     /// Pauses for as long as a page has taken, which leaves at least half of the disks' time to requests.
@@ -169,7 +188,7 @@ impl Rows {
 
 impl Replica {
     /// Returns the rows of a comparison that the receiver lacks.
-    pub(super) async fn differences(&self, view: &View, comparison: Comparison) -> Result<Page, Failure> {
+    pub(super) async fn differences(&self, view: &Arc<View>, comparison: Comparison) -> Result<Page, Failure> {
         let Comparison { selection, from, until, cutoff, salt, digests } = comparison;
         let mut page = self.walk(view, &selection, from, until.as_ref()).await?;
         page.tenants.retain_mut(|part| {

@@ -1,22 +1,27 @@
 //! Calls the application's store, checks its results, and remembers its faults.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
-use futures_util::future::{Either, join_all, select, try_join_all};
+use futures_util::future::{Either, select};
 use parking_lot::Mutex;
 
 use super::Host;
 use super::pace::Pace;
+use super::recent::Recent;
 use super::walk::MAX_PAGE_BYTES;
-use crate::rows::model::any_store::{AnyStore, Call, Origin, Scan, Scanned};
+use crate::payload::{from_payload, to_payload};
+use crate::rows::decisions::notes::Notes;
+use crate::rows::model::any_store::{AnyStore, Call, Found, Lookup, Origin, Outcome, Scan, Scanned};
 use crate::rows::model::encoding::Entry;
+use crate::rows::model::log::LogPage;
 use crate::rows::model::message::{Failure, TenantRows, Version, describe_row};
-use crate::rows::model::row::RowKey;
+use crate::rows::model::row::{RowKey, ScannedRow, UnreadableRow};
 use crate::rows::model::selection::Position;
 
 /// The time after which a call that has not returned counts as a failure.
@@ -28,13 +33,12 @@ const REPORTED_FOR: Duration = Duration::from_secs(10);
 /// The number of unreadable rows that are remembered.
 pub(super) const MAX_UNREADABLE: usize = 100;
 
-/// The number of calls that one request makes side by side. A store may run them one after another.
-pub(super) const MAX_CONCURRENT: usize = 64;
-
 pub(super) struct Disk {
     host: Arc<dyn Host>,
     store: Arc<dyn AnyStore>,
     faults: Mutex<Faults>,
+    pub(super) recent: Mutex<Recent>,
+    lookup_pace: Pace,
     pub(super) read_pace: Pace,
     pub(super) write_pace: Pace,
 }
@@ -48,6 +52,13 @@ struct Faults {
     needs_repair: bool,
 }
 
+/// What the success of one part of a merge means.
+struct Effect {
+    /// The unreadable rows that it replaces.
+    replaced: Vec<Position>,
+    fingerprints: Vec<u64>,
+}
+
 struct RecentFailure {
     text: String,
     until: Instant,
@@ -55,24 +66,63 @@ struct RecentFailure {
 
 impl Disk {
     pub(super) fn new(host: Arc<dyn Host>, store: Arc<dyn AnyStore>) -> Self {
-        Self { host, store, faults: Mutex::default(), read_pace: Pace::new(), write_pace: Pace::new() }
+        Self {
+            recent: Mutex::new(Recent::new(host.random())),
+            host,
+            store,
+            faults: Mutex::default(),
+            lookup_pace: Pace::new(),
+            read_pace: Pace::new(),
+            write_pace: Pace::new(),
+        }
     }
 
-    /// Merges the rows of several tenants side by side. A failure of the store takes precedence over a refusal.
-    pub(super) async fn merge(&self, parts: Vec<TenantRows>, origin: Origin) -> Result<(), Failure> {
+    /// Merges the parts in one call, and returns the outcome of each.
+    pub(super) async fn merge(&self, parts: Vec<TenantRows>, origin: Origin) -> Vec<Outcome> {
+        let unreadable = self.unreadable_keys();
+        let effect = |TenantRows { tenant, rows }: &TenantRows| {
+            let is_replaced = |at: &&Position| at.tenant == *tenant && rows.iter().any(|row| row.key == at.key);
+            let puts = rows.iter().filter(|_| origin == Origin::Client);
+            Effect {
+                replaced: unreadable.iter().filter(is_replaced).cloned().collect(),
+                fingerprints: puts.map(|row| row.fingerprint(tenant)).collect(),
+            }
+        };
+        let effects: Vec<Effect> = parts.iter().map(effect).collect();
         let began = self.host.now().mono;
         let rows = parts.iter().map(|part| part.rows.len()).sum();
-        let results = join_all(parts.into_iter().map(|part| self.merge_tenant(part, origin))).await;
+        let outcomes = self.call(self.store.merge(parts, origin)).await;
         self.write_pace.note(rows, self.host.now().mono - began);
-        results.into_iter().filter_map(Result::err).min_by_key(Failure::is_refusal).map_or(Ok(()), Err)
+
+        let outcomes = outcomes.unwrap_or_else(|failure| vec![Err(failure); effects.len()]);
+        let record = |(outcome, effect): (Outcome, Effect)| {
+            self.check(outcome)?;
+            self.faults.lock().unreadable.retain(|at, _| !effect.replaced.contains(at));
+            self.recent.lock().extend(effect.fingerprints);
+            Ok(())
+        };
+        outcomes.into_iter().zip(effects).map(record).collect()
     }
 
-    async fn merge_tenant(&self, TenantRows { tenant, rows }: TenantRows, origin: Origin) -> Result<(), Failure> {
-        let mut replaced = self.unreadable_keys();
-        replaced.retain(|at| at.tenant == tenant && rows.iter().any(|row| row.key == at.key));
-        self.call(self.store.merge(&tenant, rows, origin)).await?;
-        self.faults.lock().unreadable.retain(|at, _| !replaced.contains(at));
-        Ok(())
+    /// Returns the results for the first keys of a lookup, and at least one.
+    pub(super) async fn look_up(&self, lookup: Lookup) -> Result<Vec<Found>, Failure> {
+        let keys = lookup.keys.clone();
+        let began = self.host.now().mono;
+        let results = self.call(self.store.look_up(lookup)).await?;
+        self.lookup_pace.note(results.len(), self.host.now().mono - began);
+        let record = |(found, at): (Found, &Position)| {
+            if let Ok(Some(Err(row))) = &found {
+                self.note_unreadable(&at.tenant, row);
+            }
+            self.check(found)
+        };
+        Ok(results.into_iter().zip(&*keys).map(record).collect())
+    }
+
+    /// Returns the rows, with their expiry, of as many of the keys as fit into a page and into the store's pace.
+    pub(super) async fn get_page(&self, keys: &[Position]) -> Result<Vec<Option<ScannedRow<Entry>>>, Failure> {
+        let keys = keys.iter().take(self.lookup_pace.rows()).cloned().collect();
+        self.look_up(Lookup { keys, max_bytes: MAX_PAGE_BYTES, needs_expiry: true }).await?.into_iter().collect()
     }
 
     /// Returns as many of the rows as fit into a page, and into the store's pace.
@@ -82,20 +132,24 @@ impl Disk {
         let scanned = self.call(self.store.scan(&scan)).await?;
         self.read_pace.note(scanned.rows.len(), self.host.now().mono - began);
         for row in scanned.rows.iter().filter_map(|row| row.as_ref().err()) {
-            let mut faults = self.faults.lock();
-            if faults.unreadable.len() < MAX_UNREADABLE {
-                let position = Position { tenant: scan.tenant.clone(), key: row.key.clone() };
-                let text = describe_row(&scan.tenant, &row.key, &row.reason);
-                faults.needs_repair |= faults.unreadable.insert(position, text).is_none();
-            }
+            self.note_unreadable(&scan.tenant, row);
         }
         Ok(scanned)
     }
 
+    fn note_unreadable(&self, tenant: &str, row: &UnreadableRow) {
+        let mut faults = self.faults.lock();
+        if faults.unreadable.len() < MAX_UNREADABLE {
+            let position = Position { tenant: tenant.to_owned(), key: row.key.clone() };
+            let text = describe_row(tenant, &row.key, &row.reason);
+            faults.needs_repair |= faults.unreadable.insert(position, text).is_none();
+        }
+    }
+
     /// Returns the readable row with exactly this key, with its expiry.
     pub(super) async fn get(&self, tenant: &str, key: &RowKey) -> Result<Option<Entry>, Failure> {
-        let scan = Scan { until: Some(key.successor()), needs_expiry: true, ..page_from(tenant, key.clone(), 1) };
-        Ok(self.scan(scan).await?.rows.pop().and_then(Result::ok))
+        let position = Position { tenant: tenant.to_owned(), key: key.clone() };
+        Ok(self.get_page(&[position]).await?.pop().flatten().and_then(Result::ok))
     }
 
     /// Returns the keys of the versions that this disk lacks.
@@ -103,19 +157,17 @@ impl Disk {
         &self,
         tenant: &str,
         salt: u64,
-        mut versions: &[Version],
+        versions: &[Version],
     ) -> Result<BTreeSet<RowKey>, Failure> {
-        let key_if_lacking = async |version: &Version| {
-            let digest = self.get(tenant, &version.key).await?.map(|stored| stored.digest(tenant, salt));
-            Ok::<_, Failure>((digest != Some(version.digest)).then(|| version.key.clone()))
-        };
-        let mut lacking = BTreeSet::new();
-        while !versions.is_empty() {
-            let (some, rest) = versions.split_at(versions.len().min(self.read_pace.rows()).min(MAX_CONCURRENT));
-            lacking.extend(try_join_all(some.iter().map(&key_if_lacking)).await?.into_iter().flatten());
-            versions = rest;
+        let position = |version: &Version| Position { tenant: tenant.to_owned(), key: version.key.clone() };
+        let keys: Vec<Position> = versions.iter().map(position).collect();
+        let mut digests = Vec::new();
+        while digests.len() < keys.len() {
+            let found = self.get_page(&keys[digests.len()..]).await?;
+            digests.extend(found.into_iter().map(|row| Some(row?.ok()?.digest(tenant, salt))));
         }
-        Ok(lacking)
+        let lacking = versions.iter().zip(digests).filter(|(version, digest)| *digest != Some(version.digest));
+        Ok(lacking.map(|(version, _)| version.key.clone()).collect())
     }
 
     pub(super) async fn remove(&self, tenant: &str, keys: Vec<RowKey>) -> Result<(), Failure> {
@@ -148,6 +200,27 @@ impl Disk {
 
     pub(super) fn lack_of_room(&self) -> Option<String> {
         self.store.lack_of_room()
+    }
+
+    pub(super) fn log_end(&self) -> Option<u64> {
+        self.store.log_end()
+    }
+
+    pub(super) async fn read_log(&self, numbers: Range<u64>) -> Result<Option<LogPage>, Failure> {
+        self.call(self.store.read_log(numbers)).await
+    }
+
+    pub(super) async fn count(&self, tenants: Vec<String>) -> Result<Option<Vec<u64>>, Failure> {
+        self.call(self.store.count(tenants)).await
+    }
+
+    pub(super) async fn load_notes(&self) -> Result<Notes, Failure> {
+        let Some(bytes) = self.call(self.store.load_notes()).await? else { return Ok(Notes::default()) };
+        from_payload(&bytes).map_err(|reason| Failure::store(format!("its notes cannot be read: {reason}")))
+    }
+
+    pub(super) async fn save_notes(&self, notes: &Notes) -> Result<(), Failure> {
+        self.call(self.store.save_notes(to_payload(notes).map_err(Failure::Store)?)).await
     }
 
     pub(super) async fn load_record(&self) -> Result<Option<Vec<u8>>, Failure> {
@@ -193,10 +266,14 @@ impl Disk {
         };
         let (Either::Left((result, _)) | Either::Right((result, _))) =
             select(AssertUnwindSafe(call).catch_unwind(), pin!(report_hang)).await;
+        self.check(result.unwrap_or_else(|_| Err(Failure::panicked())))
+    }
+
+    /// Remembers a failure of the store.
+    fn check<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {
         match result {
-            Ok(Err(Failure::Store(text))) => Err(self.fail(&text)),
-            Ok(result) => result,
-            Err(_) => Err(self.fail("a call has panicked")),
+            Err(Failure::Store(text)) => Err(self.fail(&text)),
+            other => other,
         }
     }
 
@@ -210,5 +287,6 @@ impl Disk {
 
 /// Returns the scan for one page of a tenant's rows.
 pub(super) fn page_from(tenant: &str, from: RowKey, limit: usize) -> Scan {
-    Scan { tenant: tenant.to_owned(), from, until: None, limit, max_bytes: MAX_PAGE_BYTES, needs_expiry: false }
+    let tenant = tenant.to_owned();
+    Scan { tenant, from, until: None, limit, max_bytes: MAX_PAGE_BYTES, needs_expiry: false, filter: None }
 }

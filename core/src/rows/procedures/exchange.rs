@@ -11,6 +11,12 @@ use crate::rows::model::layout::DiskId;
 use crate::rows::model::message::{Body, Failure, Reply, Request, Target};
 use crate::rows::model::view::View;
 
+/// The results of the requests in one message. The last ones can be missing.
+pub(super) struct Results {
+    pub(super) first: Result<Reply, Failure>,
+    pub(super) more: Vec<Result<Reply, Failure>>,
+}
+
 impl Rows {
     /// Returns the reply of an instance that had saved exactly the record `view`, both before and after its work.
     ///
@@ -23,9 +29,22 @@ impl Rows {
         body: &Body,
         deadline: Instant,
     ) -> Result<Reply, Failure> {
+        self.exchange_all(view, to, body, &[], deadline).await?.first
+    }
+
+    /// Like [`Rows::exchange`], with further requests in the same message.
+    pub(super) async fn exchange_all(
+        &self,
+        view: Option<&View>,
+        to: &Target,
+        body: &Body,
+        more: &[&Body],
+        deadline: Instant,
+    ) -> Result<Results, Failure> {
         let stamp = view.map(View::stamp);
         let send = |record| {
-            let request = Request { disk: to.disk(), stamp, record, body: body.clone() };
+            let more = more.iter().copied().cloned().collect();
+            let request = Request { disk: to.disk(), stamp, record, body: body.clone(), more };
             self.host.send(to, request, self.time_until(deadline))
         };
         let mut response = send(None).await.map_err(Failure::Unreachable)?;
@@ -38,8 +57,11 @@ impl Rows {
         {
             self.adopt(&decode(record)?);
         }
-        let reply = response.result?;
-        if response.stamp == stamp { Ok(reply) } else { Err(Failure::Outdated) }
+        let is_at_step = response.stamp == stamp;
+        let check = |result: Result<Reply, Failure>| {
+            result.and_then(|reply| is_at_step.then_some(reply).ok_or(Failure::Outdated))
+        };
+        Ok(Results { first: check(response.result), more: response.more.into_iter().map(check).collect() })
     }
 
     /// Like [`Rows::exchange`], for a member of `view`. The rows of the reply are whole.
@@ -63,6 +85,7 @@ impl Rows {
             caller.view = Some(view.clone());
             caller.missed.retain(|disk| view.record.names(*disk));
             drop(caller);
+            self.queues.lock().retain_members(&view.record);
             self.changed.notify_waiters();
             self.wake();
         }

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::{BoxFuture, Either, select};
+use futures_util::future::{BoxFuture, Either, pending, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 
@@ -18,7 +18,7 @@ use crate::rows::decisions::survey::list_causes;
 use crate::rows::model::error::{RowsError, RowsErrorKind as Kind};
 use crate::rows::model::layout::DiskId;
 use crate::rows::model::message::{Body, Failure, Reply};
-use crate::rows::model::view::{Need, Shards, TenantShard, View};
+use crate::rows::model::view::{Disks, Need, Shards, TenantShard, View};
 
 /// The pauses before a member is asked again.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
@@ -27,16 +27,23 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_mi
 const SLOW: Duration = Duration::from_millis(500);
 
 /// What one attempt sends, and which replies it needs.
-#[derive(Default)]
 pub(super) struct Plan {
-    pub(super) bodies: BTreeMap<DiskId, Body>,
+    pub(super) bodies: BTreeMap<DiskId, Arc<Body>>,
     pub(super) needs: BTreeSet<Need>,
+    /// If this is given, just enough members are asked, and the others only after this time or after a failure.
+    pub(super) spares_after: Option<Duration>,
 }
 
 impl Plan {
     /// Returns the plan that sends the same request to every disk of `needs`.
-    pub(super) fn for_all(needs: BTreeSet<Need>, body: &Body) -> Self {
-        Self { bodies: needs.iter().flat_map(Need::disks).map(|disk| (disk, body.clone())).collect(), needs }
+    pub(super) fn for_all(needs: BTreeSet<Need>, body: Body) -> Self {
+        let body = Arc::new(body);
+        let bodies = needs.iter().flat_map(Need::disks).map(|disk| (disk, body.clone())).collect();
+        Self { bodies, needs, spares_after: None }
+    }
+
+    fn is_met(&self, counts: impl Fn(DiskId) -> bool) -> bool {
+        self.needs.iter().all(|need| need.is_met(&counts))
     }
 }
 
@@ -46,64 +53,113 @@ pub(super) struct Gathered {
     pub(super) replies: BTreeMap<DiskId, Reply>,
     pub(super) failures: BTreeMap<DiskId, Failure>,
     pub(super) calls: FuturesUnordered<BoxFuture<'static, Call>>,
+    /// The members that those calls ask.
+    running: BTreeSet<DiskId>,
     /// Why the attempt has not met its needs.
     pub(super) error: Option<RowsError>,
+}
+
+impl Gathered {
+    fn new(view: Arc<View>) -> Self {
+        Self {
+            view,
+            replies: BTreeMap::new(),
+            failures: BTreeMap::new(),
+            calls: FuturesUnordered::new(),
+            running: BTreeSet::new(),
+            error: None,
+        }
+    }
+
+    fn has_asked(&self, disk: DiskId) -> bool {
+        self.running.contains(&disk) || self.replies.contains_key(&disk) || self.failures.contains_key(&disk)
+    }
+
+    /// Waiting helps neither a refused row nor a failing store, unless their layout can still be abandoned.
+    fn has_failed_for_good(&self, disk: DiskId) -> bool {
+        self.failures.get(&disk).is_some_and(|failure| match self.view.record.pending {
+            Some(_) => matches!(failure, Failure::TooLarge(_)),
+            None => failure.is_refusal() || matches!(failure, Failure::Store(_)),
+        })
+    }
 }
 
 /// A call that has ended.
 pub(super) struct Call {
     pub(super) disk: DiskId,
     pub(super) result: Result<Reply, Failure>,
-    body: Body,
+    body: Arc<Body>,
     retry: Backoff,
 }
 
 impl Rows {
     /// Returns the last attempt. Once that has met its needs, it waits for further members only while `wants_more`
     /// returns `true`.
+    ///
+    /// A scan passes the rest of its previous page as `earlier`. Its replies and calls count while the step is the same.
     pub(super) async fn gather(
         self: &Arc<Self>,
         deadline: Instant,
+        mut earlier: Option<Gathered>,
         plan: &(dyn Fn(&View) -> Plan + Sync),
         wants_more: &(dyn Fn(&Gathered) -> bool + Sync),
     ) -> Result<Gathered, RowsError> {
         'attempts: loop {
             let view = self.open_view(deadline).await?;
-            let Plan { bodies, needs } = plan(&view);
-            let asked = bodies.len();
-            let calls = bodies.into_iter().map(|(disk, body)| self.call(&view, disk, body, None, deadline)).collect();
-            let mut gathered = Gathered {
-                view: view.clone(),
-                replies: BTreeMap::new(),
-                failures: BTreeMap::new(),
-                calls,
-                error: None,
-            };
+            let plan = plan(&view);
+            let earlier = earlier.take().filter(|earlier| earlier.view.stamp() == view.stamp());
+            let mut gathered = earlier.unwrap_or_else(|| Gathered::new(view.clone()));
+            gathered.failures.clear();
+            let mut chosen = plan.spares_after.map(|_| self.choose(&plan, &gathered));
+            let mut slow = plan.spares_after.map_or_else(|| pending().boxed(), |time| self.host.sleep(time)).fuse();
             let mut superseded = pin!(self.await_later_record(&view));
-            let is_met = |counts: &dyn Fn(DiskId) -> bool| needs.iter().all(|need| need.is_met(counts));
             loop {
-                let call = match select(gathered.calls.next(), superseded.as_mut()).await {
-                    Either::Left((call, _)) => call,
-                    Either::Right(_) => continue 'attempts,
-                };
-                let has_ended = call.is_none();
-                if let Some(call) = call {
-                    self.note(&mut gathered, call, deadline);
-                }
-                let has_heard_all = gathered.replies.len() + gathered.failures.len() == asked;
-                if is_met(&|disk| gathered.replies.contains_key(&disk)) && (has_heard_all || !wants_more(&gathered)) {
+                let is_met = plan.is_met(|disk| gathered.replies.contains_key(&disk));
+                let has_heard_all = gathered.replies.len() + gathered.failures.len() == plan.bodies.len();
+                if is_met && (has_heard_all || !wants_more(&gathered)) {
                     return Ok(gathered);
                 }
-                // Waiting helps neither a refused row nor a failing store, unless their layout can still be abandoned.
-                let is_final = |failure: &Failure| match view.record.pending {
-                    Some(_) => matches!(failure, Failure::TooLarge(_)),
-                    None => failure.is_refusal() || matches!(failure, Failure::Store(_)),
-                };
-                if has_ended || !is_met(&|disk| !gathered.failures.get(&disk).is_some_and(is_final)) {
+                chosen.take_if(|_| is_met || !gathered.failures.is_empty());
+                for (disk, body) in &plan.bodies {
+                    if chosen.as_ref().is_none_or(|chosen| chosen.contains(disk)) && !gathered.has_asked(*disk) {
+                        self.call(&mut gathered, *disk, body.clone(), None, deadline);
+                    }
+                }
+                if gathered.running.is_empty() || !plan.is_met(|disk| !gathered.has_failed_for_good(disk)) {
                     return Ok(Gathered { error: Some(self.failure_of(&gathered)), ..gathered });
+                }
+                let ended = match select(gathered.calls.next(), select(superseded.as_mut(), &mut slow)).await {
+                    Either::Left((call, _)) => call,
+                    Either::Right((Either::Left(_), _)) => continue 'attempts,
+                    Either::Right((Either::Right(_), _)) => None,
+                };
+                match ended {
+                    Some(call) => self.note(&mut gathered, &plan, call, deadline),
+                    None => chosen = None,
                 }
             }
         }
+    }
+
+    /// Returns just enough members for a plan's needs.
+    fn choose(&self, plan: &Plan, gathered: &Gathered) -> BTreeSet<DiskId> {
+        let survey = self.survey();
+        let own = self.disk();
+        let turn = self.host.random() as usize;
+        let mut chosen = BTreeSet::new();
+        for need in &plan.needs {
+            let cost = |disk| match disk {
+                _ if chosen.contains(&disk) || gathered.replies.contains_key(&disk) => 0,
+                _ if !survey.works(disk) => 1000,
+                // It has not replied to an earlier page.
+                _ if gathered.running.contains(&disk) => 10,
+                _ if own == Some(disk) => 1,
+                _ => 2,
+            };
+            let cheapest: Disks = need.cheapest(turn, cost).collect();
+            chosen.extend(cheapest);
+        }
+        chosen
     }
 
     /// Iterates over the shards of which a request needs a majority.
@@ -127,27 +183,37 @@ impl Rows {
     /// `retry` is given if the call repeats a failed one.
     fn call(
         self: &Arc<Self>,
-        view: &Arc<View>,
+        gathered: &mut Gathered,
         disk: DiskId,
-        body: Body,
+        body: Arc<Body>,
         retry: Option<Backoff>,
         deadline: Instant,
-    ) -> BoxFuture<'static, Call> {
+    ) {
         let rows = self.clone();
-        let view = view.clone();
+        let view = gathered.view.clone();
         let call = async move {
             let mut backoff = retry.unwrap_or(RETRY);
             if retry.is_some() {
                 rows.host.sleep(backoff.next_delay()).await;
             }
-            Call { disk, result: rows.ask(&view, disk, &body, deadline).await, body, retry: backoff }
+            Call { disk, result: rows.ask_together(&view, disk, &body, deadline).await, body, retry: backoff }
         };
-        call.boxed()
+        gathered.running.insert(disk);
+        gathered.calls.push(call.boxed());
     }
 
     /// Records the result of a call, and repeats a failed one if there is time.
-    fn note(self: &Arc<Self>, gathered: &mut Gathered, call: Call, deadline: Instant) {
-        let Call { disk, result, body, retry } = call;
+    fn note(self: &Arc<Self>, gathered: &mut Gathered, plan: &Plan, call: Call, deadline: Instant) {
+        let Call { disk, mut result, body: sent, retry } = call;
+        gathered.running.remove(&disk);
+        let Some(body) = plan.bodies.get(&disk) else { return };
+        if result.as_mut().is_ok_and(|reply| !reply.advance_to(body)) {
+            if !Arc::ptr_eq(&sent, body) {
+                // A late reply to an earlier page has nothing for this one.
+                return;
+            }
+            result = Err(Failure::unexpected_reply());
+        }
         match result {
             Ok(reply) => {
                 gathered.failures.remove(&disk);
@@ -160,7 +226,7 @@ impl Rows {
                 }
                 let mut next = retry;
                 if next.next_delay() < self.time_until(deadline) {
-                    gathered.calls.push(self.call(&gathered.view, disk, body, Some(retry), deadline));
+                    self.call(gathered, disk, body.clone(), Some(retry), deadline);
                 }
             }
         }

@@ -53,6 +53,19 @@ pub trait Host: Send + Sync {
     /// Takes the status after a survey.
     fn publish(&self, status: RowsStatus);
 
+    /// Logs an event that an operator should know of.
+    fn warn(&self, text: &str);
+
+    /// Returns whether a message from the current task would continue a trace on its receiver.
+    fn is_traced(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a test leaves out the comparison in the background, which would hide faults of other repairs.
+    fn omits_background_comparison(&self) -> bool {
+        false
+    }
+
     /// Returns whether a test leaves out a rule.
     fn omits(&self, _: Rule) -> bool {
         false

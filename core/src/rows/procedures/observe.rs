@@ -5,7 +5,7 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 
 use super::Rows;
 use super::replica::Replica;
@@ -92,8 +92,14 @@ impl Rows {
         let survey = loop {
             self.caller.lock().surveys_begun += 1;
             let view = self.view();
+            let disk = self.disk();
             let survey = self.probe_all(view.as_deref(), &previous).await;
-            if self.view().as_deref().map(View::stamp) == view.as_deref().map(View::stamp) {
+            if let (Some(replica), Some(disk)) = (&self.replica, disk) {
+                let marks = survey.reports.values().filter_map(|report| report.seen);
+                // A disk that fails or hangs reports that itself.
+                self.within(PROBE_TIMEOUT, try_join_all(marks.map(|seen| replica.check_history(disk, seen)))).await;
+            }
+            if self.disk() == disk && self.view().as_deref().map(View::stamp) == view.as_deref().map(View::stamp) {
                 break Arc::new(survey);
             }
         };
@@ -140,7 +146,8 @@ impl Rows {
 
     async fn probe(&self, view: Option<&View>, target: &Target) -> Result<Reply, Failure> {
         let missed = target.disk().filter(|disk| self.caller.lock().missed.remove(disk));
-        let probe = Body::Probe { has_missed_writes: missed.is_some() };
+        let from = self.replica.as_ref().filter(|own| own.disk.log_end().is_some()).map(|own| own.disk_id());
+        let probe = Body::Probe { has_missed_writes: missed.is_some(), from };
         let result = self.exchange(view, target, &probe, self.now() + PROBE_TIMEOUT).await;
         if result.is_err() {
             self.caller.lock().missed.extend(missed);

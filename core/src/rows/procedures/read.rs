@@ -11,7 +11,7 @@ use super::Rows;
 use super::exchange::id_of;
 use super::gather::{Gathered, Plan};
 use crate::payload::from_payload;
-use crate::rows::model::encoding::{Entry, expiry};
+use crate::rows::model::encoding::{Entry, expiry, key_of};
 use crate::rows::model::error::{RowsError, RowsErrorKind as Kind};
 use crate::rows::model::layout::DiskId;
 use crate::rows::model::message::{Body, Reply, describe_row};
@@ -21,6 +21,12 @@ use crate::rows::model::view::View;
 
 /// The number of rows for which a scan asks each member at a time.
 const SCAN_LIMIT: usize = 256;
+
+/// The time after which a read of one key, or of a group, asks the remaining replicas too.
+const SPARES_OF_KEY_AFTER: Duration = Duration::from_millis(3);
+
+/// The same for a scan of a tenant, whose pages are larger.
+const SPARES_OF_TENANT_AFTER: Duration = Duration::from_millis(50);
 
 /// The rows of a group that a scan returns. Its bounds only ever narrow.
 #[derive(Clone, Debug)]
@@ -63,6 +69,8 @@ struct Cursor {
     wanted: usize,
     /// The number of expired rows so far. Pages grow by it, so that many of them take few requests.
     expired: usize,
+    /// See [`Versions::surplus`].
+    surplus: Option<Gathered>,
 }
 
 /// The keys of one read.
@@ -83,9 +91,14 @@ impl Span {
 
 /// The versions of each key in one page of a read.
 struct Versions {
-    rows: BTreeMap<RowKey, Result<Vec<Entry>, String>>,
+    rows: VersionsByKey,
     next: Option<RowKey>,
+    /// The rows from `next` on that some members have sent, and the calls that have not returned.
+    surplus: Gathered,
 }
+
+/// The error says why a key has no majority.
+type VersionsByKey = BTreeMap<RowKey, Result<Vec<Entry>, String>>;
 
 impl Rows {
     /// Returns the merged versions of a row, unless it has none or has expired.
@@ -98,8 +111,8 @@ impl Rows {
         key: RowKey,
         timeout: Duration,
     ) -> Result<Option<R>, RowsError> {
-        let page = self.read_page(&Span::of_key(tenant, key), timeout).boxed().await?;
-        self.merge_page(tenant, page).pop().transpose()
+        let page = self.read_page(&Span::of_key(tenant, key), None, timeout).boxed().await?;
+        self.merge_page(tenant, page.rows).pop().transpose()
     }
 
     /// Returns the rows of a tenant, or of a range in a group, in the order of their keys. `timeout` limits each page.
@@ -118,22 +131,22 @@ impl Rows {
             None => whole,
         };
         let this = self.clone();
-        let pages = stream::unfold(Some(Cursor { span, wanted, expired: 0 }), move |cursor| {
+        let pages = stream::unfold(Some(Cursor { span, wanted, expired: 0, surplus: None }), move |cursor| {
             let this = this.clone();
             async move {
-                let Cursor { mut span, wanted, expired } = cursor?;
+                let Cursor { mut span, wanted, expired, surplus } = cursor?;
                 span.limit = wanted.saturating_add(expired).min(SCAN_LIMIT);
-                let mut page = match this.read_page(&span, timeout).boxed().await {
+                let Versions { rows, next, surplus } = match this.read_page(&span, surplus, timeout).boxed().await {
                     Ok(page) => page,
                     Err(error) => return Some((vec![Err(error)], None)),
                 };
-                let next = page.next.take();
-                let stored = page.rows.len();
-                let rows = this.merge_page(&span.tenant, page);
+                let stored = rows.len();
+                let rows = this.merge_page(&span.tenant, rows);
                 let rest = next.map(|from| Cursor {
                     span: Span { from, ..span },
                     wanted: wanted.saturating_sub(rows.len()),
                     expired: expired + stored - rows.len(),
+                    surplus: Some(surplus),
                 });
                 Some((rows, rest))
             }
@@ -147,11 +160,11 @@ impl Rows {
         at: &Position,
         timeout: Duration,
     ) -> Result<Vec<Entry>, RowsError> {
-        let page = self.read_page(&Span::of_key(&at.tenant, at.key.clone()), timeout).await?;
+        let page = self.read_page(&Span::of_key(&at.tenant, at.key.clone()), None, timeout).await?;
         Ok(page.rows.into_values().flatten().flatten().collect())
     }
 
-    fn merge_page<R: Row>(&self, tenant: &str, page: Versions) -> Vec<Result<R, RowsError>> {
+    fn merge_page<R: Row>(&self, tenant: &str, page: VersionsByKey) -> Vec<Result<R, RowsError>> {
         let now = self.host.now().unix;
         let merge = |versions: Vec<Entry>| {
             let mut merged: Option<R> = None;
@@ -164,40 +177,43 @@ impl Rows {
             }
             Ok(merged.filter(|row| expiry(row).is_none_or(|expiry| now < expiry)))
         };
-        let rows = page.rows.into_iter().filter_map(|(key, versions)| {
+        let rows = page.into_iter().filter_map(|(key, versions)| {
             let bad_row = |reason: String| self.error(Kind::BadRow, &describe_row(tenant, &key, &reason));
             versions.and_then(merge).map_err(bad_row).transpose()
         });
         rows.collect()
     }
 
-    async fn read_page(self: &Arc<Self>, span: &Span, timeout: Duration) -> Result<Versions, RowsError> {
+    async fn read_page(
+        self: &Arc<Self>,
+        span: &Span,
+        surplus: Option<Gathered>,
+        timeout: Duration,
+    ) -> Result<Versions, RowsError> {
+        let plan = |view: &View| self.plan_read(view, span);
         let wants_more = |gathered: &Gathered| !self.doubtful_keys(gathered, &span.tenant).is_empty();
-        let gathered = self.gather(self.deadline(timeout), &|view| self.plan_read(view, span), &wants_more).await?;
+        let mut gathered = self.gather(self.deadline(timeout), surplus, &plan, &wants_more).await?;
         if let Some(error) = gathered.error {
             return Err(error);
         }
-        let doubtful = self.doubtful_keys(&gathered, &span.tenant);
-        let mut rows: BTreeMap<RowKey, Vec<Entry>> = BTreeMap::new();
-        let mut next = None;
-        for reply in gathered.replies.into_values() {
-            let (found, end) = match reply {
-                Reply::Rows { rows, next } if next.as_ref().is_none_or(|next| *next > span.from) => (rows, next),
-                _ => return Err(self.unexpected_reply()),
-            };
-            next = next.into_iter().chain(end).min();
-            for version in found.into_iter().flatten() {
-                let versions = rows.entry(version.key.clone()).or_default();
-                if versions.iter().all(|known| known.bytes != version.bytes) {
+        // Beyond the end of the shortest reply, a key may lack versions.
+        let next = gathered.replies.values().filter_map(end_of).min().cloned();
+        let is_in_page = |key: &RowKey| next.as_ref().is_none_or(|next| key < next);
+        let doubtful = self.doubtful_keys(&gathered, &span.tenant).into_iter().filter(|(key, _)| is_in_page(key));
+        let mut rows: VersionsByKey = doubtful.map(|(key, reason)| (key, Err(reason))).collect();
+        for reply in gathered.replies.values_mut() {
+            let Reply::Rows { rows: found, .. } = reply else { return Err(self.unexpected_reply()) };
+            let count = found.partition_point(|row| is_in_page(key_of(row)));
+            for version in found.drain(..count).flatten() {
+                if let Ok(versions) = rows.entry(version.key.clone()).or_insert(Ok(Vec::new()))
+                    && versions.iter().all(|known| known.bytes != version.bytes)
+                {
                     versions.push(version);
                 }
             }
         }
-        let mut rows: BTreeMap<_, _> = rows.into_iter().map(|(key, versions)| (key, Ok(versions))).collect();
-        rows.extend(doubtful.into_iter().map(|(key, reason)| (key, Err(reason))));
-        // Beyond the end of the shortest reply, a key may lack versions.
-        rows.retain(|key, _| next.as_ref().is_none_or(|next| key < next));
-        Ok(Versions { rows, next })
+        gathered.replies.retain(|_, reply| end_of(reply) != next.as_ref());
+        Ok(Versions { rows, next, surplus: gathered })
     }
 
     fn plan_read(&self, view: &View, span: &Span) -> Plan {
@@ -208,7 +224,8 @@ impl Rows {
             None => shard.need_for_all_keys(),
         });
         let read = Body::Read { tenant: tenant.clone(), from: from.clone(), until: until.clone(), limit: *limit };
-        Plan::for_all(needs.collect(), &read)
+        let spares_after = if until.is_some() { SPARES_OF_KEY_AFTER } else { SPARES_OF_TENANT_AFTER };
+        Plan { spares_after: Some(spares_after), ..Plan::for_all(needs.collect(), read) }
     }
 
     /// Returns the keys that lack a majority because replicas cannot read them, each with the reason.
@@ -229,6 +246,11 @@ impl Rows {
         }
         doubtful
     }
+}
+
+/// Returns the first key that a reply does not cover, or `None` if it covers all.
+const fn end_of(reply: &Reply) -> Option<&RowKey> {
+    if let Reply::Rows { next, .. } = reply { next.as_ref() } else { None }
 }
 
 fn unreadable_rows(reply: &Reply) -> impl Iterator<Item = &UnreadableRow> {

@@ -1,6 +1,6 @@
 //! An instance's disk and the state that it has saved. All changes to either go through here.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -8,13 +8,15 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock, oneshot};
 
 use super::Host;
-use super::disk::{Disk, MAX_CONCURRENT};
+use super::disk::Disk;
 use super::pieces::Transfers;
 use crate::rows::Rule;
+use crate::rows::decisions::notes::Notes;
 use crate::rows::decisions::saved::Saved;
 use crate::rows::decisions::upkeep::Upkeep;
-use crate::rows::model::any_store::{AnyStore, Origin};
+use crate::rows::model::any_store::{AnyStore, MAX_CONCURRENT, Origin, Outcome};
 use crate::rows::model::layout::DiskId;
+use crate::rows::model::log::Mark;
 use crate::rows::model::message::{Failure, TenantRows};
 use crate::rows::model::record::Stamp;
 use crate::rows::model::view::View;
@@ -27,6 +29,8 @@ pub(super) struct Replica {
     /// its check and its effect.
     changes: RwLock<()>,
     pub(super) state: Mutex<State>,
+    /// Held while a peer's log is read, so that no row is copied twice.
+    pub(super) following: tokio::sync::Mutex<()>,
     pub(super) transfers: Mutex<Transfers>,
     /// Notified when work may have become due or possible.
     pub(super) work_due: Notify,
@@ -38,6 +42,7 @@ pub(super) struct State {
     /// The record in `saved`.
     pub(super) view: Option<Arc<View>>,
     pub(super) upkeep: Upkeep,
+    pub(super) notes: Notes,
     /// Why the last work at this step failed.
     pub(super) obstacle: Option<String>,
     /// Whether the disk had rows before it knew a layout, as after a port or a restore, and the others may lack them.
@@ -65,8 +70,15 @@ impl Replica {
         // A loaded record is saved again too, because the previous process may have ended before its sync.
         disk.save_record(saved.encode()?).await.map_err(|failure| failure.to_string())?;
         let brings_rows = saved.record.is_none() && disk.has_rows().await.map_err(|failure| failure.to_string())?;
+        let mut notes = disk.load_notes().await.map_err(|failure| failure.to_string())?;
+        notes.resume(&saved, brings_rows);
+        if let Some(end) = disk.log_end() {
+            notes.begin_run(host.random(), end);
+            disk.save_notes(&notes).await.map_err(|failure| failure.to_string())?;
+        }
         let state = State {
             brings_rows,
+            notes,
             view: saved.record.clone().map(View::new).transpose().map_err(unreadable)?,
             upkeep: Upkeep::new(saved.record.as_ref()),
             saved: Arc::new(saved),
@@ -80,6 +92,7 @@ impl Replica {
             disk,
             changes: RwLock::new(()),
             state: Mutex::new(state),
+            following: tokio::sync::Mutex::new(()),
             transfers: Mutex::default(),
             work_due: Notify::new(),
         }))
@@ -97,10 +110,6 @@ impl Replica {
         self.state.lock().saved.disk
     }
 
-    pub(super) fn stamp(&self) -> Option<Stamp> {
-        self.state.lock().saved.stamp()
-    }
-
     /// Changes the state, unless the saved record is no longer `view`.
     pub(super) fn update_at(&self, view: &View, change: impl FnOnce(&mut State)) -> Result<(), Failure> {
         let mut state = self.state.lock();
@@ -111,20 +120,58 @@ impl Replica {
         Ok(())
     }
 
-    /// Merges rows in batches that fit the store's pace, between which a vote can be saved. If a row is refused, the
-    /// others are still stored.
-    pub(super) async fn merge(&self, parts: Vec<TenantRows>, origin: Origin) -> Result<(), Failure> {
+    pub(super) fn demand_repair(&self) {
+        self.state.lock().upkeep.repair.demand();
+        self.work_due.notify_one();
+    }
+
+    /// Like [`Replica::merge`], for copies. If a row is refused, the others are still stored.
+    pub(super) async fn merge_copies(&self, stamp: Option<Stamp>, parts: Vec<TenantRows>) -> Outcome {
+        self.merge(stamp, parts, Origin::Copy).await.into_iter().fold(Ok(()), worse)
+    }
+
+    /// Merges rows in batches that fit the store's pace, between which a vote can be saved. Returns the outcome of each
+    /// part. `stamp` is the record by which the rows belong here.
+    pub(super) async fn merge(&self, stamp: Option<Stamp>, parts: Vec<TenantRows>, origin: Origin) -> Vec<Outcome> {
+        let tenants: BTreeSet<&String> = parts.iter().map(|part| &part.tenant).collect();
+        let tenants = tenants.into_iter().cloned().collect();
+        let mut outcomes = vec![Ok(()); parts.len()];
         let mut rest = VecDeque::from(parts);
-        let mut outcome = Ok(());
         while !rest.is_empty() {
+            let first = outcomes.len() - rest.len();
             let batch = take_batch(&mut rest, self.disk.write_pace.rows());
             let _shared = self.changes.read().await;
-            match self.disk.merge(batch, origin).await {
-                Err(failure) if failure.is_refusal() => outcome = Err(failure),
-                other => other?,
+            for (outcome, next) in outcomes[first..].iter_mut().zip(self.disk.merge(batch, origin).await) {
+                *outcome = worse(outcome.clone(), next);
             }
         }
-        outcome
+        let mut state = self.state.lock();
+        if state.saved.stamp() != stamp {
+            state.notes.unswept.add(Some(tenants));
+            state.upkeep.sweep.demand();
+        }
+        outcomes
+    }
+
+    /// Returns the end of this disk's log, if it has one.
+    pub(super) fn log_end(&self) -> Option<Mark> {
+        let end = self.disk.log_end()?;
+        self.state.lock().notes.own_mark(end)
+    }
+
+    /// Checks how far a peer has read the log of `disk`. If this disk has since gone back in time, it must not count for
+    /// the rows and votes that it has lost. It then takes a new id, and this fails.
+    pub(super) async fn check_history(self: &Arc<Self>, disk: DiskId, seen: Mark) -> Result<(), Failure> {
+        if !self.disk.log_end().is_some_and(|end| self.state.lock().notes.has_gone_back(seen, end)) {
+            return Ok(());
+        }
+        let new_disk = DiskId(self.host.random());
+        let saved = self.save(move |saved| saved.renew(disk, new_disk)).await?;
+        if saved.disk == new_disk {
+            let text = format!("the disk {disk} of the rows has gone back in time, as a restored snapshot does");
+            self.host.warn(&format!("{text}; it keeps its rows, and joins as the disk {new_disk}"));
+        }
+        Err(Failure::OtherDisk)
     }
 
     /// Saves a record, if it is later than the saved one.
@@ -163,7 +210,14 @@ impl Replica {
             replica.disk.save_record(after.encode().map_err(Failure::Store)?).await?;
 
             let mut state = replica.state.lock();
+            if after.disk != before.disk {
+                state.notes.follow_disk(after.disk);
+                state.upkeep.start_over();
+                state.brings_rows = true;
+            }
             if let Some(view) = view.filter(|_| after.stamp() != before.stamp()) {
+                let pulled = state.upkeep.pulled;
+                state.notes.advance(after.disk, before.record.as_ref(), &view.record, pulled);
                 state.upkeep.advance(after.disk, before.record.as_ref(), &view.record);
                 state.obstacle = None;
                 state.view = Some(view);
@@ -196,7 +250,12 @@ impl Replica {
     }
 }
 
-/// Takes the first `rows` rows, or those of the first [`MAX_CONCURRENT`] tenants.
+/// A failure of the store takes precedence over a refusal.
+fn worse(one: Outcome, other: Outcome) -> Outcome {
+    [one, other].into_iter().filter_map(Result::err).min_by_key(Failure::is_refusal).map_or(Ok(()), Err)
+}
+
+/// Takes the first `rows` rows, or the first [`MAX_CONCURRENT`] parts.
 fn take_batch(parts: &mut VecDeque<TenantRows>, mut rows: usize) -> Vec<TenantRows> {
     let mut batch = Vec::new();
     while rows > 0

@@ -8,32 +8,41 @@ use super::Rows;
 use super::disk::page_from;
 use super::exchange::decode;
 use super::replica::Replica;
+use super::sharing::MAX_SHARED;
 use super::walk::MAX_PAGE_ROWS;
 use crate::rows::decisions::saved::{Saved, supersedes};
-use crate::rows::model::any_store::{Origin, Scan, Scanned};
+use crate::rows::model::any_store::{Found, Lookup, Origin, Scan, Scanned};
 use crate::rows::model::encoding::Entry;
-use crate::rows::model::message::{Body, Failure, Reply, Report, Request, Response, Target, TenantRows};
+use crate::rows::model::layout::DiskId;
+use crate::rows::model::message::{Body, Failure, Kind, Reply, Report, Request, Response, Target, TenantRows};
 use crate::rows::model::record::Stamp;
+use crate::rows::model::row::{RowKey, ScannedRow};
+use crate::rows::model::selection::Position;
 use crate::rows::model::view::View;
+
+/// The size at which a response takes the row of no further get.
+const MAX_SHARED_BYTES: usize = 2 << 20;
 
 impl Rows {
     /// Responds to a request from [`Host::send`](super::Host::send).
     pub async fn serve(&self, request: Request) -> Response {
         let Some(replica) = &self.replica else {
-            return Response { stamp: None, record: None, result: Err(Failure::OtherDisk) };
+            return Response { stamp: None, record: None, result: Err(Failure::OtherDisk), more: Vec::new() };
         };
         let theirs = request.stamp;
-        let result = match self.admit(replica, &request).await {
-            Ok(()) => self.respond(replica, theirs, request.body).await,
-            Err(failure) => Err(failure),
+        let results = match self.admit(replica, &request).await {
+            Ok(()) => self.respond_to_all(replica, request).await,
+            Err(failure) => vec![Err(failure)],
         };
+        let mut results = results.into_iter();
         // The step is read after the work. A pull whose step this response lacks therefore finds the stored rows.
         let view = replica.view();
         let record = view.as_ref().filter(|view| supersedes(view.stamp(), theirs));
         Response {
             stamp: view.as_deref().map(View::stamp),
             record: record.map(|view| ByteBuf::from(view.encoded.clone())),
-            result,
+            result: results.next().unwrap_or_else(|| Err(Failure::unexpected_reply())),
+            more: results.collect(),
         }
     }
 
@@ -61,35 +70,50 @@ impl Rows {
         check()
     }
 
+    /// Returns the results of the first requests of a message. Puts share a call to the store, and so do gets.
+    async fn respond_to_all(&self, replica: &Arc<Replica>, request: Request) -> Vec<Result<Reply, Failure>> {
+        let Request { stamp, body, more, .. } = request;
+        let Some(kind) = body.kind() else { return vec![self.respond(replica, stamp, body).await] };
+        let mut parts = Vec::new();
+        let mut keys = Vec::new();
+        for body in [body].into_iter().chain(more).take(MAX_SHARED).take_while(|body| body.kind() == Some(kind)) {
+            match body {
+                Body::Put { tenant, rows, .. } => parts.push(TenantRows { tenant, rows }),
+                Body::Read { tenant, from, .. } => keys.push(Position { tenant, key: from }),
+                _ => {}
+            }
+        }
+        if kind == Kind::Put {
+            let outcomes = replica.merge(stamp, parts, Origin::Client).await;
+            return outcomes.into_iter().map(|outcome| outcome.map(|()| Reply::Done)).collect();
+        }
+        let lookup = Lookup { keys: keys.into(), max_bytes: MAX_SHARED_BYTES, needs_expiry: false };
+        let results = replica.disk.look_up(lookup).await.unwrap_or_else(|failure| vec![Err(failure)]);
+        let reply = |found: Found| Ok(rows_reply(found?.into_iter().collect(), None));
+        results.into_iter().map(reply).collect()
+    }
+
     async fn respond(&self, replica: &Arc<Replica>, stamp: Option<Stamp>, body: Body) -> Result<Reply, Failure> {
         let view = || replica.view().ok_or(Failure::Behind);
         match body {
             Body::Put { tenant, mut rows, holder } => {
-                let origin = if holder.is_some() { Origin::Copy } else { Origin::Client };
-                if let Some(holder) = holder.map(|id| Target::Instance(id.into())) {
-                    for row in &mut rows {
-                        self.complete(&*view()?, &holder, &tenant, row, None).await?;
-                    }
+                let holder = Target::Instance(holder.unwrap_or_default().into());
+                for row in &mut rows {
+                    self.complete(&*view()?, &holder, &tenant, row, None).await?;
                 }
-                let merged = replica.merge(vec![TenantRows { tenant, rows }], origin).await;
-                if replica.stamp() != stamp {
-                    replica.state.lock().upkeep.sweep.demand();
-                }
-                merged.map(|()| Reply::Done)
+                replica.merge_copies(stamp, vec![TenantRows { tenant, rows }]).await.map(|()| Reply::Done)
             }
             Body::Read { tenant, from, until, limit } => {
                 let scan = Scan { until, ..page_from(&tenant, from, limit.min(MAX_PAGE_ROWS)) };
-                let Scanned { mut rows, next, .. } = replica.disk.scan(scan).await?;
-                rows.iter_mut().flatten().for_each(Entry::fit_into_message);
-                Ok(Reply::Rows { rows, next })
+                let Scanned { rows, next, .. } = replica.disk.scan(scan).await?;
+                Ok(rows_reply(rows, next))
             }
-            Body::Probe { has_missed_writes } => {
+            Body::Probe { has_missed_writes, from } => {
                 replica.transfers.lock().expire(self.now());
                 if has_missed_writes {
-                    replica.state.lock().upkeep.repair.demand();
-                    replica.work_due.notify_one();
+                    replica.demand_repair();
                 }
-                Ok(Reply::Report(Box::new(self.report(replica))))
+                Ok(Reply::Report(Box::new(self.report(replica, from))))
             }
             Body::Dismiss(disks) => {
                 replica.save(|saved| saved.dismiss(disks)).await?;
@@ -102,20 +126,19 @@ impl Rows {
                 let accepted = saved.accepted.clone().filter(|accepted| accepted.ballot != ballot);
                 Ok(Reply::Vote { promised: saved.promised, accepted: accepted.map(Box::new) })
             }
-            Body::Compare(comparison) => replica.differences(&*view()?, *comparison).await.map(Reply::Differences),
-            Body::Count { selection, from } => {
-                let page = replica.walk(&*view()?, &selection, from, None).await?;
-                Ok(Reply::Count { rows: page.rows(), next: page.next })
-            }
+            Body::Compare(comparison) => replica.differences(&view()?, *comparison).await.map(Reply::Differences),
+            Body::Count { selection, from } => replica.count(&view()?, &selection, from).await,
             Body::Confirm { tenant, salt, versions } => {
                 replica.disk.lacking(&tenant, salt, &versions).await.map(Reply::Lacking)
             }
             Body::Piece { row, transfer, offset } => replica.piece(&row, transfer, offset).await,
             Body::Tenants { after } => replica.tenants(after.as_deref()).await.map(Reply::Tenants),
+            Body::Log { reader, from } => replica.log_page(&*view()?, reader, from).await,
         }
     }
 
-    fn report(&self, replica: &Replica) -> Report {
+    fn report(&self, replica: &Replica, caller: Option<DiskId>) -> Report {
+        let log = replica.log_end();
         let standing = self.host.standing();
         let store_failure = replica.disk.failure();
         let lack_of_room = replica.disk.lack_of_room();
@@ -127,6 +150,7 @@ impl Rows {
             wish: state.upkeep.wish(&replica.id, saved.disk, saved.record.as_ref(), standing),
             replication: self.settings.replication,
             has_pulled: saved.stamp().is_some_and(|stamp| state.upkeep.pulled == Some(stamp.step)),
+            has_essentials: saved.stamp().is_some_and(|stamp| state.upkeep.pulled_essentials == Some(stamp.step)),
             has_rows: state.upkeep.has_rows,
             lacks_copies: state.upkeep.repair.is_due(),
             has_swept: !state.upkeep.sweep.is_due(),
@@ -138,6 +162,13 @@ impl Rows {
             progress: state.upkeep.progress,
             dismissed: saved.dismissed.clone(),
             clock: self.host.now().unix,
+            log,
+            seen: caller.and_then(|disk| state.notes.mark_of(disk)),
         }
     }
+}
+
+fn rows_reply(mut rows: Vec<ScannedRow<Entry>>, next: Option<RowKey>) -> Reply {
+    rows.iter_mut().flatten().for_each(Entry::fit_into_message);
+    Reply::Rows { rows, next }
 }

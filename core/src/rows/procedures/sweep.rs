@@ -9,10 +9,10 @@ use futures_util::future::join_all;
 
 use super::Rows;
 use super::compare::PAGE_TIMEOUT;
-use super::disk::MAX_CONCURRENT;
 use super::exchange::id_of;
 use super::replica::Replica;
 use crate::rows::Rule;
+use crate::rows::model::any_store::MAX_CONCURRENT;
 use crate::rows::model::encoding::Entry;
 use crate::rows::model::layout::DiskId;
 use crate::rows::model::message::{Body, Failure, Reply, TenantRows, Version};
@@ -35,18 +35,24 @@ struct Removal {
 }
 
 impl Rows {
-    /// Passes over the whole disk once.
+    /// Passes over the selected rows once.
     ///
     /// # Errors
     /// Returns the cause if a row could not be removed. The rows of other tenants and pages still are.
-    pub(super) async fn sweep(&self, replica: &Arc<Replica>, view: &Arc<View>, scope: Scope) -> Result<(), String> {
+    pub(super) async fn sweep(
+        &self,
+        replica: &Arc<Replica>,
+        view: &Arc<View>,
+        selection: &Selection,
+        scope: Scope,
+    ) -> Result<(), String> {
         let cannot_remove = |failure: Failure| format!("it cannot remove rows: {failure}");
         let mut outcome = Ok(());
         let mut next = Some(Position::default());
         while let Some(from) = next {
             let began = self.now();
             let cutoff = self.survey().cutoff();
-            let page = replica.walk(view, &Selection::All, from, None).await.map_err(cannot_remove)?;
+            let page = replica.walk(view, selection, from, None).await.map_err(cannot_remove)?;
             for parts in page.tenants.chunks(MAX_CONCURRENT) {
                 let released =
                     join_all(parts.iter().map(|part| self.release(replica, view, part, cutoff, scope))).await;

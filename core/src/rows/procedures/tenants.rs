@@ -38,9 +38,9 @@ impl Rows {
         let plan = |view: &View| {
             let shards = view.shards_of(None);
             let needs = self.shards_to_ask(&shards).map(|members| members.need_for_all_keys());
-            Plan::for_all(needs.collect(), &Body::Tenants { after: after.clone() })
+            Plan::for_all(needs.collect(), Body::Tenants { after: after.clone() })
         };
-        let gathered = self.gather(self.deadline(timeout), &plan, &|_| false).await?;
+        let gathered = self.gather(self.deadline(timeout), None, &plan, &|_| false).await?;
         if let Some(error) = gathered.error {
             return Err(error);
         }

@@ -8,7 +8,6 @@ use super::compare::PAGE_TIMEOUT;
 use super::disk::MAX_UNREADABLE;
 use super::exchange::id_of;
 use super::replica::Replica;
-use crate::rows::model::any_store::Origin;
 use crate::rows::model::layout::DiskId;
 use crate::rows::model::message::{Failure, TenantRows, describe_row};
 use crate::rows::model::selection::Position;
@@ -54,16 +53,18 @@ impl Unreadable {
 
 impl Rows {
     /// Replaces this disk's unreadable rows with the versions of a majority. One source alone could be stale.
-    pub(super) async fn restore_unreadable(self: &Arc<Self>, replica: &Replica) {
+    pub(super) async fn restore_unreadable(self: &Arc<Self>, replica: &Replica, view: &View) {
         let keys = replica.disk.unreadable_keys();
         for at in &keys {
             // A row that cannot be restored stays in the report, and a failing disk reports itself.
             let Ok(rows) = self.versions_of(at, PAGE_TIMEOUT).await else { return };
-            let _ = replica.merge(vec![TenantRows { tenant: at.tenant.clone(), rows }], Origin::Copy).await;
+            let _ =
+                replica.merge_copies(Some(view.stamp()), vec![TenantRows { tenant: at.tenant.clone(), rows }]).await;
         }
         // The disk may have had more than it remembers. A repair finds them.
         if keys.len() == MAX_UNREADABLE && replica.disk.unreadable_keys().len() < MAX_UNREADABLE {
-            replica.state.lock().upkeep.repair.demand();
+            replica.state.lock().notes.doubt_all();
+            replica.demand_repair();
         }
     }
 }

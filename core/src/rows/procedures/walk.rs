@@ -1,14 +1,16 @@
 //! Reads one page of the selected rows on a disk, across tenants. Its memory and its time are bounded.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::disk::page_from;
 use super::replica::Replica;
-use crate::rows::model::any_store::{Scan, Scanned};
+use crate::rows::model::any_store::{Filter, Scan, Scanned};
 use crate::rows::model::encoding::{Entry, key_of};
 use crate::rows::model::message::{Failure, Page, TenantRows};
-use crate::rows::model::row::{RowKey, ScannedRow};
+use crate::rows::model::row::ScannedRow;
 use crate::rows::model::selection::{Position, Selection};
 use crate::rows::model::view::View;
 
@@ -72,44 +74,81 @@ impl Replica {
     /// Returns the first page of the selected rows from `from`, and below `until`.
     pub(super) async fn walk(
         &self,
-        view: &View,
+        view: &Arc<View>,
         selection: &Selection,
         from: Position,
         until: Option<&Position>,
     ) -> Result<Page, Failure> {
-        let is_past = |at: &Position| until.is_some_and(|until| at >= until);
+        if let Selection::Keys(keys) = selection {
+            return self.walk_keys(keys, from, until).await;
+        }
+        let filter = Arc::new(Filter { view: view.clone(), selection: selection.clone() });
         let mut filling = Filling::default();
         let mut tenants = VecDeque::new();
         let mut at = from;
         let deadline = self.host.now().mono + MAX_DURATION;
         for scans in 0..MAX_SCANS {
-            if is_past(&at) || filling.is_full() || (scans > 0 && self.host.now().mono >= deadline) {
+            let is_past = until.is_some_and(|until| at >= *until);
+            if is_past || filling.is_full() || (scans > 0 && self.host.now().mono >= deadline) {
                 break;
             }
             let shards = view.shards(&at.tenant);
-            let scan = Scan { needs_expiry: true, ..page_from(&at.tenant, at.key.clone(), SCAN_LIMIT) };
-            let Scanned { rows, next, .. } = match selection.may_have_keys(&shards) {
+            let end = until.filter(|until| until.tenant == at.tenant);
+            let scan = Scan {
+                until: end.map(|end| end.key.clone()),
+                max_bytes: MAX_PAGE_BYTES - filling.bytes,
+                needs_expiry: true,
+                filter: Some(filter.clone()),
+                ..page_from(&at.tenant, at.key.clone(), SCAN_LIMIT.min(MAX_PAGE_ROWS - filling.rows))
+            };
+            let Scanned { rows, next, .. } = match selection.may_have_keys(view, &at.tenant, &shards) {
                 true => self.disk.scan(scan).await?,
                 false => Scanned::default(),
             };
-            let next_key = next.and_then(|key| selection.first_key(view, &shards, key));
             for row in rows.into_iter().filter(|row| selection.has_key(&shards, key_of(row).ring_key())) {
-                at.key.clone_from(key_of(&row));
-                if is_past(&at) || filling.is_full() {
-                    return Ok(filling.end(Some(at), until));
-                }
                 filling.push(&at.tenant, row);
             }
-            if let Some(key) = next_key {
+            if let Some(key) = next.and_then(|key| selection.first_key(view, &shards, key)) {
                 at.key = key;
                 continue;
             }
+            if end.is_some() {
+                return Ok(filling.end(None, until));
+            }
             if tenants.is_empty() {
-                tenants = self.disk.tenants(&at.tenant, SCAN_LIMIT).await?.into();
+                tenants = self.tenants_after(view, selection, &at.tenant).await?.into();
             }
             let Some(tenant) = tenants.pop_front() else { return Ok(filling.end(None, until)) };
-            at = Position { tenant, key: RowKey::default() };
+            at = Position::first_of(tenant);
         }
         Ok(filling.end(Some(at), until))
+    }
+
+    /// Returns the next tenants of which a selection can have keys. The list is empty only at the end.
+    pub(super) async fn tenants_after(
+        &self,
+        view: &View,
+        selection: &Selection,
+        after: &str,
+    ) -> Result<Vec<String>, Failure> {
+        let Some(tenants) = selection.tenants(view) else { return self.disk.tenants(after, SCAN_LIMIT).await };
+        Ok(tenants.range::<str, _>((Bound::Excluded(after), Bound::Unbounded)).take(SCAN_LIMIT).cloned().collect())
+    }
+
+    async fn walk_keys(
+        &self,
+        keys: &BTreeSet<Position>,
+        from: Position,
+        until: Option<&Position>,
+    ) -> Result<Page, Failure> {
+        let mut rest = keys.range(from..).take_while(|at| until.is_none_or(|until| *at < until)).cloned();
+        let wanted: Vec<Position> = rest.by_ref().take(MAX_PAGE_ROWS).collect();
+        let mut filling = Filling::default();
+        let found = self.disk.get_page(&wanted).await?;
+        let next = wanted.get(found.len()).cloned().or_else(|| rest.next());
+        for (at, row) in wanted.iter().zip(found) {
+            row.into_iter().for_each(|row| filling.push(&at.tenant, row));
+        }
+        Ok(filling.end(next, until))
     }
 }

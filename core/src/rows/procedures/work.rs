@@ -1,23 +1,24 @@
 //! Runs a replica's pulls, repairs and sweeps, one at a time.
 
 use std::mem::take;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-
-use futures_util::future::{Either, select};
 
 use super::Rows;
 use super::compare::Purpose;
 use super::replica::Replica;
 use super::sweep::Scope;
+use super::unreadable::Unreadable;
 use crate::backoff::Backoff;
 use crate::rows::Rule;
+use crate::rows::decisions::notes::Unswept;
 use crate::rows::decisions::plan::is_complete;
+use crate::rows::decisions::survey::Survey;
+use crate::rows::model::selection::Selection;
 use crate::rows::model::view::View;
 
-/// The shortest interval between passes that nothing has asked for. They find the writes whose caller crashed before it
-/// could report a missing copy, and the rows that have expired or become unreadable.
+/// The shortest interval between passes that nothing has asked for. They find the rows that have expired or become
+/// unreadable, and the missed writes that are in no log and whose caller crashed before it could report them.
 const BACKGROUND_INTERVAL: Duration = Duration::from_secs(300);
 
 /// That interval is at least this many times as long as such a pass.
@@ -58,7 +59,9 @@ impl Rows {
         let record = &view.record;
         if is_background {
             replica.disk.forget_unreadable();
-            replica.state.lock().upkeep.sweep.demand();
+            let mut state = replica.state.lock();
+            state.notes.unswept = Unswept::All;
+            state.upkeep.sweep.demand();
         }
         // The survey that this step has started tells which members to ask, and wakes this task again.
         let survey = self.survey();
@@ -79,25 +82,27 @@ impl Rows {
         if record.pending.as_ref().is_some_and(|pending| pending.names(own))
             && upkeep().pulled != Some(record.stamp.step)
         {
-            outcome = self.pull(replica, view).await;
+            outcome = self.pull(replica, view, &survey).await;
         }
-        let repairs = record.installed.names(own) && (upkeep().repair.is_due() || is_background);
+        let audits = is_background && !self.host.omits_background_comparison();
+        let repairs = record.installed.names(own) && (upkeep().repair.is_due() || audits);
         if repairs {
-            outcome = outcome.and(self.repair(replica, view).await);
+            let purpose = if audits { Purpose::Audit } else { Purpose::Repair };
+            outcome = outcome.and(self.repair(replica, view, purpose).await);
+        } else if record.installed.names(own) && record.pending.is_none() {
+            self.compare_with_new_logs(replica, view, &survey).await;
         }
-        let sweep = upkeep().sweep;
         // A full disk may have to remove its moved rows before it can get those that it lacks.
         let needs_room = record.pending.is_none() && replica.disk.lack_of_room().is_some();
-        if sweep.is_due() && (is_complete(&survey, record) || needs_room || self.host.omits(Rule::Confirm)) {
-            let swept = self.sweep(replica, view, Scope::All).await;
-            outcome = outcome.and(swept.map(|()| replica.state.lock().upkeep.sweep.finish(sweep)));
+        if upkeep().sweep.is_due() && (is_complete(&survey, record) || needs_room || self.host.omits(Rule::Confirm)) {
+            outcome = outcome.and(self.sweep_what_is_due(replica, view).await);
         }
         // Expired rows need no confirmation, so they do not wait for a member that is missing.
         if is_background && upkeep().sweep.is_due() {
-            outcome = outcome.and(self.sweep(replica, view, Scope::Expired).await);
+            outcome = outcome.and(self.sweep(replica, view, &Selection::All, Scope::Expired).await);
         }
         if (replica.disk.take_need_for_repair() || repairs) && record.is_open {
-            self.restore_unreadable(replica).await;
+            self.restore_unreadable(replica, view).await;
         }
 
         let is_done = outcome.is_ok() && !(repairs && upkeep().repair.is_due());
@@ -105,34 +110,40 @@ impl Rows {
         is_outdated || replica.update_at(view, |state| state.obstacle = outcome.err()).is_err() || is_done
     }
 
-    async fn pull(&self, replica: &Replica, view: &View) -> Result<(), String> {
+    async fn repair(&self, replica: &Replica, view: &Arc<View>, purpose: Purpose) -> Result<(), String> {
         let before = replica.state.lock().upkeep.repair;
-        if !self.host.omits(Rule::Pull) {
-            let copied = pin!(self.compare(replica, view, Purpose::Pull));
-            match select(copied, pin!(self.count_gained(replica, view))).await {
-                Either::Left((copied, _)) => copied?,
-                Either::Right((_, copied)) => copied.await?,
-            }
-        }
-        let _ = replica.update_at(view, |state| {
-            state.upkeep.pulled = Some(view.stamp().step);
-            // A new member has just compared all its keys.
-            if !view.record.installed.names(state.saved.disk) {
-                state.upkeep.repair.finish(before);
-            }
-        });
-        self.wake();
-        Ok(())
-    }
-
-    async fn repair(&self, replica: &Replica, view: &View) -> Result<(), String> {
-        let before = replica.state.lock().upkeep.repair;
-        self.compare(replica, view, Purpose::Repair).await?;
+        self.compare(replica, view, purpose).await?;
         let _ = replica.update_at(view, |state| {
             state.upkeep.has_rows = true;
             state.upkeep.repair.finish(before);
         });
         self.wake();
+        Ok(())
+    }
+
+    /// Compares all rows once with each member whose log this one does not read yet, as after an upgrade.
+    async fn compare_with_new_logs(&self, replica: &Replica, view: &Arc<View>, survey: &Survey) {
+        for source in self.sources(replica, view).into_iter().filter(|source| survey.works(*source)) {
+            if survey.report_of(source).is_some_and(|report| replica.state.lock().notes.awaits_comparison(report)) {
+                // No write is known to be missing, so a failure is no obstacle. The next survey leads to another attempt.
+                let _ = self.compare_with(replica, view, Purpose::Repair, source, &mut Unreadable::default()).await;
+            }
+        }
+    }
+
+    async fn sweep_what_is_due(&self, replica: &Arc<Replica>, view: &Arc<View>) -> Result<(), String> {
+        let before = replica.state.lock().upkeep.sweep;
+        let unswept = replica.state.lock().notes.unswept.clone();
+        let selection = match unswept {
+            Unswept::Moved(tenants) => Selection::Foreign { holder: replica.disk_id(), tenants },
+            Unswept::All => Selection::All,
+        };
+        self.sweep(replica, view, &selection, Scope::All).await?;
+        let mut state = replica.state.lock();
+        state.upkeep.sweep.finish(before);
+        if !state.upkeep.sweep.is_due() {
+            state.notes.unswept = Unswept::default();
+        }
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Writes rows to a majority of their replicas, and reports the other replicas if they miss them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -72,7 +72,7 @@ impl Rows {
                 return Err(self.error(Kind::Unavailable, &lack));
             }
         }
-        let mut gathered = self.gather(deadline, &|view| self.plan_put(view, tenant, rows), &|_| false).await?;
+        let mut gathered = self.gather(deadline, None, &|view| self.plan_put(view, tenant, rows), &|_| false).await?;
         let error = gathered.error.take();
         self.host.spawn(self.clone().finish_put(gathered).boxed());
         error.map_or(Ok(()), Err)
@@ -80,22 +80,19 @@ impl Rows {
 
     fn plan_put(&self, view: &View, tenant: &str, rows: &[Entry]) -> Plan {
         let shards = view.shards(tenant);
-        let mut plan = Plan::default();
+        let mut needs = BTreeSet::new();
+        let mut by_disk: BTreeMap<DiskId, Vec<Entry>> = BTreeMap::new();
         for row in rows {
             let mut replicas = BTreeSet::new();
             for shard in self.shards_to_ask(&shards) {
                 let need = shard.need_for_key(row.key.ring_key());
                 replicas.extend(need.disks());
-                plan.needs.insert(need);
+                needs.insert(need);
             }
-            for disk in replicas {
-                let empty = || Body::Put { tenant: tenant.to_owned(), rows: Vec::new(), holder: None };
-                if let Body::Put { rows, .. } = plan.bodies.entry(disk).or_insert_with(empty) {
-                    rows.push(row.clone());
-                }
-            }
+            replicas.into_iter().for_each(|disk| by_disk.entry(disk).or_default().push(row.clone()));
         }
-        plan
+        let put = |rows| Arc::new(Body::Put { tenant: tenant.to_owned(), rows, holder: None });
+        Plan { bodies: by_disk.into_iter().map(|(disk, rows)| (disk, put(rows))).collect(), needs, spares_after: None }
     }
 
     /// Returns why the last survey forbids a put. `Survey::full_domains` has the reason for that rule.

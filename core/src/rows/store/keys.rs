@@ -10,13 +10,37 @@ use crate::rows::model::row::RowKey;
 /// The maximum length of a key in a table.
 pub(super) const MAX_KEY: usize = 32 << 10;
 
-/// The key of the record, in the first table. It is above the keys of all rows.
-pub(super) const RECORD: [u8; 1] = [0xfe];
+/// The first bytes of the other keys, which are above those of all rows.
+pub(super) const LOG_PREFIX: u8 = 0xfa;
+pub(super) const COUNT_PREFIX: u8 = 0xfb;
+const LOG_BOUNDS: u8 = 0xfc;
+const NOTES: u8 = 0xfd;
+const RECORD: u8 = 0xfe;
 
 /// Returns the place of the record.
 #[must_use]
 pub fn record_slot() -> Slot {
-    Slot { table: 0, key: RECORD.to_vec() }
+    Slot { table: 0, key: vec![RECORD] }
+}
+
+/// Returns the place of the notes.
+#[must_use]
+pub fn notes_slot() -> Slot {
+    Slot { table: 0, key: vec![NOTES] }
+}
+
+pub(super) fn log_bounds_slot() -> Slot {
+    Slot { table: 0, key: vec![LOG_BOUNDS] }
+}
+
+/// Each mebibyte of the log lies in the next table, so that the tables stay equally large.
+pub(super) fn log_slot(number: u64) -> Slot {
+    Slot { table: (number >> 20) as usize % TABLES, key: [&[LOG_PREFIX][..], &number.to_be_bytes()].concat() }
+}
+
+/// Returns the place of a tenant's number of rows.
+pub(super) fn count_slot(tenant: &str) -> Slot {
+    Slot { table: 0, key: [COUNT_PREFIX].into_iter().chain(tenant.bytes()).take(MAX_KEY + 1).collect() }
 }
 
 pub(super) fn slot_of(tenant: &str, key: &RowKey) -> Slot {
@@ -33,11 +57,6 @@ pub(super) fn after_tenant(tenant: &str) -> Vec<u8> {
 fn join(tenant: &str, separator: u8, rest: &[u8]) -> Vec<u8> {
     let name = tenant.bytes().map(|byte| byte + 1);
     name.chain([separator]).chain(rest.iter().copied()).take(MAX_KEY + 1).collect()
-}
-
-pub(super) fn tenant_of(key: &[u8]) -> Result<String, String> {
-    let name = key.iter().map_while(|byte| byte.checked_sub(1)).collect();
-    String::from_utf8(name).map_err(|_| "a tenant's name is damaged".to_owned())
 }
 
 pub(super) fn row_key_of(tenant: &str, key: &[u8]) -> RowKey {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::ring::key_hash;
 use crate::rows::model::any_store::Origin;
 use crate::rows::model::encoding::{Entry, MAX_ROW};
-use crate::rows::model::message::Failure;
+use crate::rows::model::message::{Failure, TenantRows};
 use crate::rows::model::row::{Row, RowKey, RowStore, ScannedRow};
 
 /// A row as this version of a program knows it.
@@ -99,7 +99,8 @@ fn refusal_of(first: Entry) -> Option<String> {
     let merged = Arc::default();
     let rows = vec![first, entry(&[("name", json!("alice"))])];
     let store = Merged(Arc::clone(&merged)).into_any_store();
-    let outcome = store.merge("shop", rows, Origin::Client).now_or_never().unwrap();
+    let outcome = store.merge(vec![TenantRows { tenant: "shop".to_owned(), rows }], Origin::Client);
+    let outcome = outcome.now_or_never().unwrap().unwrap().remove(0);
     assert_eq!(merged.lock().len(), if outcome.is_ok() { 2 } else { 1 });
     outcome.err().inspect(|failure| assert!(matches!(failure, Failure::BadRow(_)))).map(|failure| failure.to_string())
 }

@@ -45,6 +45,7 @@ pub(super) fn report(disk: DiskId) -> Report {
         wish: Wish::Keep,
         replication: ZONES,
         has_pulled: true,
+        has_essentials: false,
         has_rows: true,
         lacks_copies: false,
         has_swept: true,
@@ -56,6 +57,8 @@ pub(super) fn report(disk: DiskId) -> Report {
         progress: Progress::default(),
         dismissed: [].into(),
         clock: Duration::from_secs(100),
+        log: None,
+        seen: None,
     }
 }
 

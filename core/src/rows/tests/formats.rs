@@ -13,8 +13,10 @@ use serde_bytes::ByteBuf;
 
 use super::fixtures::{disk, layout, member, record, report};
 use crate::payload::{from_payload, to_payload};
+use crate::rows::decisions::notes::Notes;
 use crate::rows::decisions::saved::Saved;
 use crate::rows::model::encoding::{Entry, MAX_ROW};
+use crate::rows::model::log::{LogPage, Mark, Start, Writes};
 use crate::rows::model::message::{
     Ballot, Body, Comparison, Failure, Page, Progress, Proposal, Reply, Report, Request, Response, TenantRows, Version,
     Wish,
@@ -26,6 +28,7 @@ use crate::rows::model::view::View;
 use crate::test_support::seeds::seeds;
 
 const BALLOT: Ballot = Ballot { round: 2, proposer: 3 };
+const MARK: Mark = Mark { start: Start { ordinal: 1, id: 2 }, number: 3 };
 
 #[derive(Serialize, Deserialize)]
 struct Name(String);
@@ -104,6 +107,15 @@ fn the_saved_state_keeps_its_bytes() {
 }
 
 #[test]
+fn the_notes_keep_their_bytes() {
+    let mut notes = Notes::default();
+    notes.resume(&saved(), false);
+    notes.begin_run(2, 3);
+    notes.begin_comparison(&Report { log: Some(MARK), ..report(disk("b1")) });
+    assert_message("notes", &notes);
+}
+
+#[test]
 fn a_damaged_or_later_saved_state_is_refused() {
     let bytes = Saved::new(text("a1"), disk("a1")).encode().unwrap();
     for at in 0..bytes.len() {
@@ -137,7 +149,11 @@ fn requests_keep_their_bytes() {
         ("piece", Body::Piece { row: position(), transfer: 4, offset: 5 }),
         ("tenants", Body::Tenants { after: Some(text("shop")) }),
         ("read", Body::Read { tenant: text("shop"), from: key(), until: Some(key().successor()), limit: 1 }),
-        ("probe", Body::Probe { has_missed_writes: true }),
+        ("probe", Body::Probe { has_missed_writes: true, from: None }),
+        ("probe-from", Body::Probe { has_missed_writes: false, from: Some(source) }),
+        ("log", Body::Log { reader: source, from: MARK }),
+        ("count-essential", count(Selection::Essential { receiver, source })),
+        ("count-keys", count(Selection::Keys([position()].into()))),
         ("dismiss", Body::Dismiss([source].into())),
         ("vote", Body::Vote { ballot: BALLOT, next: Some(Box::new(record("a1 b1 c1"))) }),
         ("compare", Body::Compare(Box::new(comparison))),
@@ -147,13 +163,23 @@ fn requests_keep_their_bytes() {
         ("confirm", Body::Confirm { tenant: text("shop"), salt: 4, versions }),
     ] {
         let stamp = Some(full_record().stamp);
-        let request = Request { disk: Some(receiver), stamp, record: Some(ByteBuf::from([1])), body };
+        let request = Request { disk: Some(receiver), stamp, record: Some(ByteBuf::from([1])), body, more: Vec::new() };
         assert_message(&format!("request-{name}"), &request);
     }
+    let body = Body::Put { tenant: text("shop"), rows: vec![entry()], holder: None };
+    assert_message(
+        "request-shared",
+        &Request { disk: None, stamp: None, record: None, more: vec![body.clone()], body },
+    );
 }
 
 #[test]
 fn responses_keep_their_bytes() {
+    let with_log = Report { has_essentials: true, log: Some(MARK), seen: Some(MARK), ..report(disk("a1")) };
+    let writes = vec![Writes {
+        tenant: text("shop"),
+        versions: vec![Version { key: key(), digest: entry().fingerprint("shop") }],
+    }];
     let report = |wish| {
         Ok(Reply::Report(Box::new(Report {
             wish,
@@ -178,6 +204,8 @@ fn responses_keep_their_bytes() {
         ("lacking", Ok(Reply::Lacking([key()].into()))),
         ("piece", Ok(Reply::Piece { bytes: ByteBuf::from([2]), is_last: true })),
         ("tenants", Ok(Reply::Tenants(vec![text("shop")]))),
+        ("log", Ok(Reply::Log { page: Some(LogPage { writes, next: 6 }), end: MARK })),
+        ("report-log", Ok(Reply::Report(Box::new(with_log)))),
         ("too-large", Err(Failure::TooLarge(text("grown")))),
         ("no-room", Err(Failure::NoRoom(text("full")))),
         ("unreachable", Err(Failure::Unreachable(text("closed")))),
@@ -188,9 +216,12 @@ fn responses_keep_their_bytes() {
         ("behind", Err(Failure::Behind)),
         ("outdated", Err(Failure::Outdated)),
     ] {
-        let response = Response { stamp: Some(full_record().stamp), record: Some(ByteBuf::from([1])), result };
+        let response =
+            Response { stamp: Some(full_record().stamp), record: Some(ByteBuf::from([1])), result, more: Vec::new() };
         assert_message(&format!("response-{name}"), &response);
     }
+    let more = vec![Err(Failure::Outdated)];
+    assert_message("response-shared", &Response { stamp: None, record: None, result: Ok(Reply::Done), more });
 }
 
 #[test]

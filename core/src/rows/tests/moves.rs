@@ -26,6 +26,8 @@ struct Scenario {
     /// The instances that lose their disks in this order, each once the one before is ready.
     emptied: &'static str,
     steps: usize,
+    /// Whether members may leave a part of their pulls to the logs. In the model, the logs find nothing.
+    has_logs: bool,
     /// The description of a state that the history must reach.
     goal: &'static str,
 }
@@ -36,7 +38,8 @@ const ABANDONED: &str = "a layout is abandoned after the row was acknowledged";
 const OVERTAKEN: &str = "a layout is installed before its new member has the row";
 const REFILLED: &str = "the last emptied instance is ready, and has the row";
 
-const JOIN: Scenario = Scenario { members: "a1 b1 c2", joining: "c1", leaving: "", emptied: "", steps: 2, goal: MOVED };
+const JOIN: Scenario =
+    Scenario { members: "a1 b1 c2", joining: "c1", leaving: "", emptied: "", steps: 2, has_logs: false, goal: MOVED };
 const REPLACEMENT: Scenario = Scenario { leaving: "c2", goal: LEFT, ..JOIN };
 const SECOND_THOUGHTS: Scenario = Scenario { leaving: "c1", goal: LEFT, ..JOIN };
 const REFILL: Scenario = Scenario { joining: "", emptied: "a1", goal: REFILLED, ..JOIN };
@@ -57,6 +60,11 @@ enum Action {
         node: usize,
         skipped: usize,
     },
+    PullEssentials {
+        node: usize,
+        skipped: usize,
+    },
+    PullFromLogs(usize),
     Repair(usize),
     Remove(usize),
     BeginLeave(usize),
@@ -86,6 +94,10 @@ impl Model for Moves {
             actions.extend((one.step.map_or(0, |step| step + 1)..=latest).map(|step| Action::Learn { node, step }));
             actions.extend((0..fleet.nodes.len()).map(|skipped| Action::Pull { node, skipped }));
             actions.extend([Action::Store(node), Action::Repair(node), Action::Remove(node)]);
+            if self.scenario.has_logs {
+                actions.extend((0..fleet.nodes.len()).map(|skipped| Action::PullEssentials { node, skipped }));
+                actions.push(Action::PullFromLogs(node));
+            }
             if self.scenario.leaving.contains(one.id) {
                 actions.push(if one.upkeep.is_leaving { Action::EndLeave(node) } else { Action::BeginLeave(node) });
             }
@@ -101,6 +113,8 @@ impl Model for Moves {
             Action::Propose => fleet.propose()?,
             Action::Decide => fleet.decide()?,
             Action::Pull { node, skipped } => fleet.pull(node, skipped)?,
+            Action::PullEssentials { node, skipped } => fleet.pull_essentials(node, skipped)?,
+            Action::PullFromLogs(node) => fleet.pull_from_logs(node)?,
             Action::Repair(node) => fleet.repair(node)?,
             Action::Remove(node) => fleet.remove(node)?,
             Action::BeginLeave(node) => fleet.nodes[node].upkeep.is_leaving = true,
@@ -193,12 +207,19 @@ mod slow {
     }
 
     #[test]
+    fn no_row_depends_on_a_log() {
+        check(Scenario { has_logs: true, ..JOIN });
+        check(Scenario { has_logs: true, ..REFILL });
+    }
+
+    #[test]
     fn the_model_checker_finds_a_violation_without_each_rule() {
         for (omission, scenario, property) in [
             (Omission::PendingMajority, JOIN, READS_FIND_IT),
             (Omission::StepOfResponse, JOIN, READS_FIND_IT),
             (Omission::DiskIds, REFILL, READS_FIND_IT),
             (Omission::Pull, JOIN, READS_FIND_IT),
+            (Omission::WaitForEssentials, Scenario { has_logs: true, ..JOIN }, READS_FIND_IT),
             (Omission::SourcesSave, JOIN, MAJORITY_KEEPS_IT),
             (Omission::Confirm, JOIN, MAJORITY_KEEPS_IT),
             (Omission::WaitToLeave, REPLACEMENT, MAJORITY_KEEPS_IT),

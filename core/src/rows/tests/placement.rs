@@ -113,8 +113,13 @@ fn a_pass_skips_exactly_the_keys_that_are_not_selected() {
             let receiver = disks[rng.random_range(0..disks.len())];
             let source = disks[rng.random_range(0..disks.len())];
             let gained = Selection::Gained { receiver, source, sources: disks.iter().copied().collect() };
-            for selection in [Selection::Changing { receiver, source }, Selection::Shared { receiver, source }, gained]
-            {
+            for selection in [
+                Selection::Changing { receiver, source },
+                Selection::Essential { receiver, source },
+                Selection::Shared { receiver, source },
+                Selection::Foreign { holder: receiver, tenants: None },
+                gained,
+            ] {
                 let is_selected = |key: &RowKey| selection.has_key(&shards, key.ring_key());
                 let mut visited = Vec::new();
                 let mut from = Some(RowKey::default());
@@ -125,7 +130,7 @@ fn a_pass_skips_exactly_the_keys_that_are_not_selected() {
                     from = found.map(RowKey::successor);
                 }
                 assert!(visited.iter().copied().eq(keys.iter().filter(|key| is_selected(key))), "{selection:?}");
-                assert!(visited.is_empty() || selection.may_have_keys(&shards));
+                assert!(visited.is_empty() || selection.may_have_keys(&view, tenant, &shards));
             }
         }
     }

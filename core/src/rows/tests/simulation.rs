@@ -3,6 +3,7 @@
 //! Any message and any call of a store can stall, so this reaches orders of events that whole nodes seldom do.
 
 mod history;
+mod logged;
 mod store;
 mod world;
 

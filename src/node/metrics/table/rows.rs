@@ -44,7 +44,7 @@ pub(super) static METRICS: &[Metric] = &[
     }),
     gauge(
         "annulus_rows_change_left",
-        "Most rows that are left to copy for the running change; absent until they are counted",
+        "Estimated rows that are left to copy for the running change; absent until they are counted",
         SET,
         |node| by_set(node, |status| status.change.as_ref()?.rows_left),
     ),

@@ -10,7 +10,7 @@ use crate::rows::decisions::survey::Survey;
 use crate::rows::decisions::upkeep::Upkeep;
 use crate::rows::model::layout::DiskId;
 use crate::rows::model::message::Report;
-use crate::rows::model::record::Record;
+use crate::rows::model::record::{Record, Step as RecordStep};
 use crate::rows::model::selection::Selection;
 use crate::rows::model::view::{Disks, Need, View};
 use crate::rows::tests::fixtures::{active, disk, record, report};
@@ -29,6 +29,8 @@ pub(super) enum Omission {
     DiskIds,
     /// A pull copies nothing.
     Pull,
+    /// A member relies on the logs before the others have pulled their essential keys.
+    WaitForEssentials,
     /// A source need not have saved the pending layout, and the voters need not have either.
     SourcesSave,
     /// A row is removed as soon as the latest layout has other replicas.
@@ -158,7 +160,8 @@ impl Fleet {
             let record = node.step.map(|step| self.record(step));
             let has_pulled = record.is_some_and(|record| upkeep.pulled == Some(record.stamp.step));
             let has_offered = record.is_some_and(|record| upkeep.has_offered(node.disk, record));
-            let flags = [node.has_row, node.is_new, node.has_left, upkeep.has_rows, upkeep.is_leaving];
+            let has_essentials = record.is_some_and(|record| upkeep.pulled_essentials == Some(record.stamp.step));
+            let flags = [has_essentials, node.has_row, node.is_new, node.has_left, upkeep.has_rows, upkeep.is_leaving];
             bytes.extend([optional(node.step), has_pulled.into(), has_offered.into()]);
             bytes.extend(flags.map(u8::from));
         }
@@ -224,6 +227,7 @@ impl Fleet {
             let report = Report {
                 wish: node.upkeep.wish(node.id, node.disk, Some(&record), active(node.id)),
                 has_pulled: node.upkeep.pulled == Some(record.stamp.step),
+                has_essentials: node.upkeep.pulled_essentials == Some(record.stamp.step),
                 has_rows: node.upkeep.has_rows,
                 ..report(node.disk)
             };
@@ -305,20 +309,42 @@ impl Fleet {
         Some(())
     }
 
-    pub(super) fn pull(&mut self, at: usize, skipped: usize) -> Option<()> {
+    /// Copies for the pending layout, and returns its step.
+    fn copy_for_pull(
+        &mut self,
+        at: usize,
+        skipped: usize,
+        selection: impl Fn(DiskId) -> Selection,
+    ) -> Option<RecordStep> {
         let step = self.nodes[at].step?;
-        let receiver = self.nodes[at].disk;
         let record = self.record(step);
-        let pulled = Some(record.stamp.step);
-        if !record.pending.as_ref()?.names(receiver) || self.nodes[at].upkeep.pulled == pulled {
+        let pulled = record.stamp.step;
+        if !record.pending.as_ref()?.names(self.nodes[at].disk) || self.nodes[at].upkeep.pulled == Some(pulled) {
             return None;
         }
-        self.compare(at, Nodes(self.sources(step).0 & !(1 << skipped)), |source| Selection::Changing {
-            receiver,
-            source,
-        })?;
-        self.nodes[at].upkeep.pulled = pulled;
+        self.compare(at, Nodes(self.sources(step).0 & !(1 << skipped)), selection).map(|()| pulled)
+    }
+
+    pub(super) fn pull(&mut self, at: usize, skipped: usize) -> Option<()> {
+        let receiver = self.nodes[at].disk;
+        let pulled = self.copy_for_pull(at, skipped, |source| Selection::Changing { receiver, source })?;
+        self.nodes[at].upkeep.pulled = Some(pulled);
+        self.nodes[at].upkeep.pulled_essentials = Some(pulled);
         Some(())
+    }
+
+    pub(super) fn pull_essentials(&mut self, at: usize, skipped: usize) -> Option<()> {
+        let receiver = self.nodes[at].disk;
+        let pulled = self.copy_for_pull(at, skipped, |source| Selection::Essential { receiver, source })?;
+        self.nodes[at].upkeep.pulled_essentials = Some(pulled);
+        Some(())
+    }
+
+    pub(super) fn pull_from_logs(&mut self, at: usize) -> Option<()> {
+        let step = self.nodes[at].step?;
+        let pulled = self.nodes[at].upkeep.pulled_essentials.filter(|one| *one == self.record(step).stamp.step)?;
+        let may_finish = self.clone().survey(step).have_others_essentials(self.nodes[at].disk);
+        (may_finish || self.omits(Omission::WaitForEssentials)).then(|| self.nodes[at].upkeep.pulled = Some(pulled))
     }
 
     /// Completes a member that the installation has overtaken.

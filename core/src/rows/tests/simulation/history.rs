@@ -9,6 +9,7 @@ use futures_util::TryStreamExt as _;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
+use super::logged::Logged;
 use super::store::{Counter, Store, Volume};
 use super::world::{Chance, Process, World};
 use crate::ring::Placement;
@@ -30,10 +31,21 @@ const TICK: Duration = Duration::from_millis(100);
 /// The highest acknowledged version of each row, by tenant and name.
 type Ledger = BTreeMap<&'static str, BTreeMap<u16, u64>>;
 
+/// The instances whose stores have a log.
+#[derive(Clone, Copy, PartialEq)]
+enum Logs {
+    None,
+    Some,
+    All,
+    /// All, and the logs hide every write.
+    Faulty,
+}
+
 struct History {
     world: Arc<World>,
     chance: Arc<Chance>,
     has_zones: bool,
+    logs: Logs,
     state: Mutex<State>,
 }
 
@@ -58,8 +70,9 @@ pub(super) fn run(seed: u64, omitted: Option<Rule>) -> Result<(), String> {
         let began = Instant::now();
         let world =
             World { chance: chance.clone(), omitted, began, processes: Mutex::default(), cuts: Mutex::default() };
-        let history =
-            History { world: Arc::new(world), chance, has_zones: !seed.is_multiple_of(3), state: Mutex::default() };
+        let logs = [Logs::None, Logs::All, Logs::Some, Logs::Faulty][seed as usize % 4];
+        let has_zones = !seed.is_multiple_of(3);
+        let history = History { world: Arc::new(world), chance, has_zones, logs, state: Mutex::default() };
         let history = Arc::new(history);
         let result = history.run().await;
         INSTANCES.iter().chain(&GATEWAYS).for_each(|id| history.world.crash(id));
@@ -112,6 +125,11 @@ impl History {
         state.ring.extend(is_instance.then(|| id.to_owned()));
         let process = Process::start(&self.world, id, state.ring.clone());
         let store = Store { volume: state.volumes.entry(id).or_default().clone(), chance: self.chance.clone() };
+        let store = match self.logs {
+            Logs::None => store.into_any_store(),
+            Logs::Some if ["b1", "a2", "c2"].contains(&id) => store.into_any_store(),
+            logs => Logged::on(store, logs == Logs::Faulty),
+        };
         let settings = Settings {
             ring: "ring".to_owned(),
             name: "counters".to_owned(),
@@ -121,7 +139,7 @@ impl History {
         let world = self.world.clone();
         process.clone().run(async move {
             let rows = match is_instance {
-                true => Rows::instance(process.clone(), settings, id, store.into_any_store()).await,
+                true => Rows::instance(process.clone(), settings, id, store).await,
                 false => Ok(Rows::gateway(process.clone(), settings)),
             };
             let Ok(rows) = rows else { return world.crash(id) };

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::world::Chance;
+use crate::rows::model::log::Writes;
 use crate::rows::model::row::{Row, RowKey, RowStore, ScannedRow};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,9 @@ pub(super) struct Volume {
     pub(super) tenants: BTreeMap<String, BTreeMap<RowKey, Counter>>,
     pub(super) record: Option<Vec<u8>>,
     pub(super) is_failing: bool,
+    /// Only a [`Logged`](super::logged::Logged) store uses these.
+    pub(super) log: Vec<Writes>,
+    pub(super) notes: Option<Vec<u8>>,
 }
 
 impl Volume {
@@ -43,13 +47,14 @@ impl Volume {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct Store {
     pub(super) volume: Arc<Mutex<Volume>>,
     pub(super) chance: Arc<Chance>,
 }
 
 impl Store {
-    async fn call<T>(&self, call: impl FnOnce(&mut Volume) -> T) -> Result<T, &'static str> {
+    pub(super) async fn call<T>(&self, call: impl FnOnce(&mut Volume) -> T) -> Result<T, &'static str> {
         self.chance.stall().await;
         let result = {
             let mut volume = self.volume.lock();

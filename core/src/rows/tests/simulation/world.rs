@@ -201,6 +201,10 @@ impl Host for Process {
 
     fn publish(&self, _: RowsStatus) {}
 
+    fn warn(&self, text: &str) {
+        panic!("no disk is restored, but {text}");
+    }
+
     fn omits(&self, rule: Rule) -> bool {
         self.omitted == Some(rule)
     }
