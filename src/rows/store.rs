@@ -10,6 +10,8 @@ mod journal;
 pub(crate) mod volume;
 #[cfg(feature = "row-store")]
 mod witness;
+#[cfg(feature = "row-store")]
+mod written;
 
 use std::marker::PhantomData;
 use std::ops::Range;

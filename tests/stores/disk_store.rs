@@ -12,6 +12,9 @@ use std::sync::LazyLock;
 
 use annulus::rows::{DiskStore, Row, RowKey, RowStore as _};
 use annulus::testing::{Volume, check_row_store};
+use annulus_core::rows::model::any_store::Origin;
+use annulus_core::rows::model::encoding::{Entry, MAX_ROW};
+use annulus_core::rows::model::message::{TenantRows, Version};
 use annulus_testkit::checks::releases::{recording, released};
 use annulus_testkit::rows::TestRow;
 use parking_lot::Mutex;
@@ -136,6 +139,7 @@ fn released_rows() -> Vec<TestRow> {
 #[tokio::test]
 async fn released_stores_keep_their_rows_and_their_record() {
     const TENANTS: [&str; 2] = ["", "grüß"];
+    let logged = Entry::encode(&released_rows()[0], MAX_ROW).unwrap();
     if let Some(fixture) = recording("row-store.tar.gz") {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path()).unwrap();
@@ -144,6 +148,10 @@ async fn released_stores_keep_their_rows_and_their_record() {
             store.remove(tenant, vec![RowKey::new("removed")]).await.unwrap();
         }
         store.save_record(b"record".to_vec()).await.unwrap();
+        let store = store.into_any_store();
+        let put = TenantRows { tenant: String::new(), rows: vec![logged.clone()] };
+        assert_eq!(store.merge(vec![put], Origin::Client).await, Ok(vec![Ok(())]));
+        store.save_notes(b"notes".to_vec()).await.unwrap();
         drop(store);
         let paths = [&fixture, Path::new("-C"), directory.path(), Path::new(".")];
         run("tar", "--sparse --numeric-owner -czf", &paths);
@@ -158,5 +166,10 @@ async fn released_stores_keep_their_rows_and_their_record() {
             let found = store.scan(tenant, &RowKey::default(), 99).await.unwrap();
             assert!(Vec::from_iter(found.into_iter().map(Result::unwrap)) == released_rows());
         }
+        let store = store.into_any_store();
+        assert_eq!(store.load_notes().await.unwrap().unwrap(), b"notes");
+        assert_eq!(store.count(TENANTS.map(str::to_owned).into()).await, Ok(Some(vec![60, 60])));
+        let log = store.read_log(0..store.log_end().unwrap()).await.unwrap().unwrap();
+        assert_eq!(log.writes[0].versions, [Version { key: logged.key().clone(), digest: logged.fingerprint("") }]);
     }
 }

@@ -14,6 +14,7 @@ mod lifecycle;
 mod observe;
 mod operate;
 mod pace;
+mod patience;
 mod pieces;
 mod propose;
 mod pull;
@@ -39,6 +40,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use self::host::{Host, Settings};
+use self::patience::Patience;
 pub use self::read::GroupRange;
 use self::replica::Replica;
 use self::sharing::Queues;
@@ -55,6 +57,7 @@ pub struct Rows {
     replica: Option<Arc<Replica>>,
     caller: Mutex<Caller>,
     queues: Mutex<Queues>,
+    patience: Patience,
     /// Notified when the caller's record or survey has changed.
     changed: Notify,
     /// Notified when a survey would find something new.
@@ -105,6 +108,7 @@ impl Rows {
             replica,
             caller: Mutex::new(caller),
             queues: Mutex::default(),
+            patience: Patience::default(),
             changed: Notify::new(),
             survey_due: Notify::new(),
         })

@@ -20,7 +20,7 @@ pub const TABLES: usize = 16;
 pub const ENGINE_PREFIX: u8 = 0xff;
 
 /// A key within one of the tables.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot {
     /// A number below [`TABLES`].
     pub table: usize,

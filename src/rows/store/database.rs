@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use super::journal;
 use super::witness::{self, Witness};
+use super::written::Written;
 use crate::config::state_file::{Directory as _, Native};
 
 const MIB: u64 = 1 << 20;
@@ -61,6 +62,7 @@ pub(super) struct Database {
     directory: PathBuf,
     tables: Vec<Keyspace>,
     engine: fjall::Database,
+    written: Written,
     writing: Mutex<Writing>,
 }
 
@@ -127,7 +129,7 @@ impl Database {
         let unflushed = engine.write_buffer_size().saturating_sub(TABLES as u64 * FLUSH_EVERY / 2);
         let fullest = (0..TABLES).max_by_key(|index| tables[*index].tree.active_memtable().size());
         let writing = Mutex::new(Writing { witness, unflushed, next_to_flush: fullest.unwrap_or(0), obsolete });
-        Ok(Self { directory: directory.to_owned(), tables, engine, writing })
+        Ok(Self { directory: directory.to_owned(), tables, engine, written: Written::new(), writing })
     }
 
     fn remove_record(&self) -> io::Result<()> {
@@ -175,9 +177,11 @@ impl Database {
     /// Returns a table that is worth a [rewrite](Self::rewrite). Removed rows can otherwise keep their space for good.
     pub(super) fn take_table_to_rewrite(&self, free: u64, lacks_room: bool) -> Option<usize> {
         let obsolete = &mut self.writing.lock().obsolete;
+        // Ordinary compactions free most replaced rows sooner, and more cheaply.
+        let tolerated = (free / (4 * TABLES as u64)).clamp(FLUSH_EVERY, FILE_BYTES);
         let is_due = |index: &usize| {
             let size = self.tables[*index].disk_space();
-            let worthwhile = if lacks_room { size / 32 } else { (size / 2).max(FLUSH_EVERY) };
+            let worthwhile = if lacks_room { size / 32 } else { (size / 2).max(tolerated) };
             obsolete[*index] > worthwhile && size.saturating_sub(obsolete[*index]) < free
         };
         let index = (0..TABLES).filter(is_due).max_by_key(|index| obsolete[*index])?;
@@ -196,7 +200,7 @@ impl Database {
         let writing = &mut *self.writing.lock();
         let mut batch = self.batch();
         let mut marked = Vec::new();
-        for (Slot { table: index, key }, value) in values {
+        for (&Slot { table: index, ref key }, value) in &values {
             let table = &self.tables[index];
             if !marked.contains(&index) {
                 marked.push(index);
@@ -204,12 +208,15 @@ impl Database {
                 writing.obsolete[index] += obsolete_bytes[index];
             }
             match value {
-                Some(value) => batch.insert(table, key, value),
-                None => batch.remove(table, key),
+                Some(value) => batch.insert(table, &key[..], &value[..]),
+                None => batch.remove(table, &key[..]),
             }
         }
         writing.unflushed += bytes + ENTRY_OVERHEAD * batch.len() as u64;
-        writing.witness.commit(batch, &marked)?;
+        let committed = writing.witness.commit(batch, &marked);
+        // After a failure, only the engine knows whether it has the new values.
+        values.into_iter().for_each(|(slot, value)| self.written.set(slot, value.filter(|_| committed.is_ok())));
+        committed?;
         while writing.unflushed >= FLUSH_EVERY {
             writing.unflushed -= FLUSH_EVERY;
             self.flush_next(writing)?;
@@ -220,6 +227,9 @@ impl Database {
 
 impl Tables for Database {
     fn get(&self, slot: &Slot) -> Result<Option<Vec<u8>>, String> {
+        if let Some(value) = self.written.get(slot) {
+            return Ok(Some(value));
+        }
         Ok(self.tables[slot.table].get(&slot.key).map_err(describe)?.map(|value| value.to_vec()))
     }
 

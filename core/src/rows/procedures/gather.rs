@@ -17,7 +17,7 @@ use crate::rows::decisions::status::founding_advice;
 use crate::rows::decisions::survey::list_causes;
 use crate::rows::model::error::{RowsError, RowsErrorKind as Kind};
 use crate::rows::model::layout::DiskId;
-use crate::rows::model::message::{Body, Failure, Reply};
+use crate::rows::model::message::{Body, Failure, Kind as BodyKind, Reply};
 use crate::rows::model::view::{Disks, Need, Shards, TenantShard, View};
 
 /// The pauses before a member is asked again.
@@ -196,7 +196,12 @@ impl Rows {
             if retry.is_some() {
                 rows.host.sleep(backoff.next_delay()).await;
             }
-            Call { disk, result: rows.ask_together(&view, disk, &body, deadline).await, body, retry: backoff }
+            let began = (body.kind() == Some(BodyKind::Get)).then(|| rows.now());
+            let result = rows.ask_together(&view, disk, &body, deadline).await;
+            if let Some(began) = began.filter(|_| result.is_ok()) {
+                rows.patience.note(rows.now() - began);
+            }
+            Call { disk, result, body, retry: backoff }
         };
         gathered.running.insert(disk);
         gathered.calls.push(call.boxed());

@@ -89,7 +89,8 @@ impl Rows {
         while row.bytes.len() < MAX_STORED_ROW {
             let body = Body::Piece { row: position.clone(), transfer, offset: row.bytes.len() };
             let deadline = deadline.unwrap_or_else(|| self.now() + PAGE_TIMEOUT);
-            match self.exchange(Some(view), holder, &body, deadline).await? {
+            // The box keeps the futures of all other rows small.
+            match Box::pin(self.exchange(Some(view), holder, &body, deadline)).await? {
                 Reply::Piece { bytes, is_last: true } => {
                     row.bytes.extend_from_slice(&bytes);
                     return Ok(());

@@ -22,11 +22,8 @@ use crate::rows::model::view::View;
 /// The number of rows for which a scan asks each member at a time.
 const SCAN_LIMIT: usize = 256;
 
-/// The time after which a read of one key, or of a group, asks the remaining replicas too.
-const SPARES_OF_KEY_AFTER: Duration = Duration::from_millis(3);
-
-/// The same for a scan of a tenant, whose pages are larger.
-const SPARES_OF_TENANT_AFTER: Duration = Duration::from_millis(50);
+/// The time after which a scan of a tenant asks the remaining replicas too. Its pages are large.
+const SPARES_AFTER: Duration = Duration::from_millis(50);
 
 /// The rows of a group that a scan returns. Its bounds only ever narrow.
 #[derive(Clone, Debug)]
@@ -224,7 +221,7 @@ impl Rows {
             None => shard.need_for_all_keys(),
         });
         let read = Body::Read { tenant: tenant.clone(), from: from.clone(), until: until.clone(), limit: *limit };
-        let spares_after = if until.is_some() { SPARES_OF_KEY_AFTER } else { SPARES_OF_TENANT_AFTER };
+        let spares_after = if until.is_some() { self.patience.get() } else { SPARES_AFTER };
         Plan { spares_after: Some(spares_after), ..Plan::for_all(needs.collect(), read) }
     }
 

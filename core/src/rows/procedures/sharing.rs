@@ -1,7 +1,7 @@
 //! Lets the puts, or the gets, that wait for one member share a message.
 //!
-//! A request leaves at once while few messages are on their way. Otherwise it joins a batch, which leaves when one of
-//! them returns. It never joins a message that has left, so a get finds every write that ended before it began.
+//! A request leaves at once unless a message of its kind is on its way. It then joins a batch, which leaves when that
+//! returns. It never joins a message that has left, so a get finds every write that ended before it began.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,11 +19,12 @@ use crate::rows::model::message::{Body, Failure, Kind, Reply, Target};
 use crate::rows::model::record::{Record, Stamp};
 use crate::rows::model::view::View;
 
-/// The number of messages of one kind that are on their way to a member before requests wait.
-const SLOTS: usize = 2;
+/// The number of messages of one kind that are on their way to a member before requests wait. Two would make the
+/// batches smaller, which costs more than it gains.
+const SLOTS: usize = 1;
 
 /// The time after which a batch leaves anyway, so that a distant member or a stuck message delays it no further.
-const MAX_WAIT: Duration = Duration::from_millis(2);
+const MAX_WAIT: Duration = Duration::from_millis(10);
 
 /// The maximum number of requests in a message.
 pub(super) const MAX_SHARED: usize = MAX_CONCURRENT;
@@ -107,7 +108,8 @@ impl Rows {
                 Some(Err(_)) => None,
             },
         };
-        self.ask(view, disk, body, deadline).await
+        // The box keeps this future small.
+        Box::pin(self.ask(view, disk, body, deadline)).await
     }
 
     fn enqueue(

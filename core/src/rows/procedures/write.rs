@@ -74,12 +74,19 @@ impl Rows {
         }
         let mut gathered = self.gather(deadline, None, &|view| self.plan_put(view, tenant, rows), &|_| false).await?;
         let error = gathered.error.take();
-        self.host.spawn(self.clone().finish_put(gathered).boxed());
+        if !gathered.calls.is_empty() || !gathered.failures.is_empty() {
+            self.host.spawn(self.clone().finish_put(gathered).boxed());
+        }
         error.map_or(Ok(()), Err)
     }
 
     fn plan_put(&self, view: &View, tenant: &str, rows: &[Entry]) -> Plan {
+        let put = |rows| Body::Put { tenant: tenant.to_owned(), rows, holder: None };
         let shards = view.shards(tenant);
+        if let [row] = rows {
+            let needs = self.shards_to_ask(&shards).map(|shard| shard.need_for_key(row.key.ring_key()));
+            return Plan::for_all(needs.collect(), put(rows.to_vec()));
+        }
         let mut needs = BTreeSet::new();
         let mut by_disk: BTreeMap<DiskId, Vec<Entry>> = BTreeMap::new();
         for row in rows {
@@ -91,8 +98,11 @@ impl Rows {
             }
             replicas.into_iter().for_each(|disk| by_disk.entry(disk).or_default().push(row.clone()));
         }
-        let put = |rows| Arc::new(Body::Put { tenant: tenant.to_owned(), rows, holder: None });
-        Plan { bodies: by_disk.into_iter().map(|(disk, rows)| (disk, put(rows))).collect(), needs, spares_after: None }
+        Plan {
+            bodies: by_disk.into_iter().map(|(disk, rows)| (disk, put(rows).into())).collect(),
+            needs,
+            spares_after: None,
+        }
     }
 
     /// Returns why the last survey forbids a put. `Survey::full_domains` has the reason for that rule.

@@ -56,7 +56,11 @@ pub(super) fn after_tenant(tenant: &str) -> Vec<u8> {
 /// A key beyond [`MAX_KEY`] is cut to one more byte. That keeps its order among the stored keys.
 fn join(tenant: &str, separator: u8, rest: &[u8]) -> Vec<u8> {
     let name = tenant.bytes().map(|byte| byte + 1);
-    name.chain([separator]).chain(rest.iter().copied()).take(MAX_KEY + 1).collect()
+    let mut key = Vec::with_capacity(tenant.len() + 1 + rest.len());
+    key.extend(name.chain([separator]));
+    key.extend_from_slice(rest);
+    key.truncate(MAX_KEY + 1);
+    key
 }
 
 pub(super) fn row_key_of(tenant: &str, key: &[u8]) -> RowKey {
