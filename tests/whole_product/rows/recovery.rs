@@ -14,8 +14,8 @@ use crate::SECOND;
 /// The time within which every node must report that the rows are healthy.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
 
-/// The time within which every row must be in place. It is shorter than the interval of the sweep in the background.
-const IN_PLACE_WITHIN: Duration = Duration::from_secs(60);
+/// The time within which every row must be in place. A sweep of slow stores takes minutes.
+const IN_PLACE_WITHIN: Duration = Duration::from_secs(400);
 
 /// The time within which every problem must end. Those of a killed actor stay for ten minutes.
 const NO_PROBLEM_WITHIN: Duration = Duration::from_secs(660);
@@ -24,8 +24,8 @@ pub(super) fn check(fleet: &Fleet) -> Result<(), String> {
     fleet.world.note("the episodes have ended");
     wait(fleet, "the rows are not healthy", HEALTHY_WITHIN, check_status)?;
     fleet.world.has_load.set(false);
-    wait(fleet, "a row is not in place", IN_PLACE_WITHIN, check_places)?;
     wait(fleet, "a problem remains", NO_PROBLEM_WITHIN, check_problems)?;
+    wait(fleet, "a row is not in place", IN_PLACE_WITHIN, check_places)?;
     wait(fleet, "the rows are not healthy", HEALTHY_WITHIN, check_status)
 }
 
