@@ -106,7 +106,8 @@ async fn grow_a_row(fleet: &Fleet) {
     }
     fleet.world.count("rows beyond the limit", usize::from(acknowledged.len() > 4));
     for zone in fleet.some_zones(2) {
-        fleet.until_ready(fleet.add(zone)).await;
+        // No episode may remove it before it is ready.
+        fleet.until_ready(*fleet.take(fleet.add(zone))).await;
         let found = BTreeSet::from_iter(get(fleet, "union").await.unwrap_or_default().parts.into_keys());
         if !found.is_superset(&acknowledged) {
             fleet.world.violate(format!("the row has the parts {found:?}, but {acknowledged:?} were acknowledged"));
