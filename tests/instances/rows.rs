@@ -125,6 +125,8 @@ mod slow {
         members.disks[2].set_state(DiskState::Hanging);
         for version in 0..75 {
             members.put(TestRow::new("large", version).padded(1_000_000)).unwrap();
+            // In virtual time, all would otherwise leave at once, and exceed the limit of the connection first.
+            members.cluster.advance(SECOND / 50);
         }
         members.cluster.advance(SECOND);
         assert!(read(GATEWAY, "message_errors_total", "kind=\"full\"") > 0.0);
