@@ -40,6 +40,7 @@ const GET: Case = Case { title: "Get, 1 in flight", work: Work::Get, in_flight: 
 const GETS: Case = Case { title: "Get, 64 in flight", work: Work::Get, in_flight: CALLERS };
 
 struct Workload {
+    /// The name of its table.
     name: &'static str,
     data: Data,
     /// The gets come last, so that the upkeep which puts leave behind slows down their own side.
@@ -49,9 +50,9 @@ struct Workload {
 const SMALL: Data = Data { keys: 100_000, value_bytes: 100 };
 
 const WORKLOADS: [Workload; 3] = [
-    Workload { name: "small", data: SMALL, cases: &[PUT, PUTS, GET, GETS] },
-    Workload { name: "large", data: Data { keys: 20_000, value_bytes: 10_000 }, cases: &[PUTS, GETS] },
-    Workload { name: "many", data: Data { keys: 2_000_000, value_bytes: 100 }, cases: &[PUTS, GETS] },
+    Workload { name: "rows-small", data: SMALL, cases: &[PUT, PUTS, GET, GETS] },
+    Workload { name: "rows-large", data: Data { keys: 20_000, value_bytes: 10_000 }, cases: &[PUTS, GETS] },
+    Workload { name: "rows-many", data: Data { keys: 2_000_000, value_bytes: 100 }, cases: &[PUTS, GETS] },
 ];
 
 fn main() -> Result<()> {
@@ -59,9 +60,9 @@ fn main() -> Result<()> {
     if let ["instance", id, directory, ref seed @ ..] = arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         return actix::System::new().block_on(fleet::serve(id, Path::new(directory), seed.first().copied()));
     }
-    let is_chosen = |name: &str| arguments.is_empty() || arguments.iter().any(|argument| argument == name);
+    let is_chosen = |name: &str| arguments.is_empty() || arguments.iter().any(|argument| name.ends_with(argument));
     WORKLOADS.iter().filter(|workload| is_chosen(workload.name)).try_for_each(compare)?;
-    if is_chosen("join") { measure_joins() } else { Ok(()) }
+    if is_chosen("rows-join") { measure_joins() } else { Ok(()) }
 }
 
 async fn round(load: &mut Load<impl Client>, cases: &[Case]) -> Result<Vec<Figures>> {
@@ -98,7 +99,7 @@ async fn compare(workload: &Workload) -> Result<()> {
         "Annulus, p99 in ms",
         "etcd, p99 in ms",
     ];
-    let mut table = Table::new(&format!("rows-{name}"), heads);
+    let mut table = Table::new(name, heads);
     for (index, case) in cases.iter().enumerate() {
         let rate = |rounds: &[Vec<Figures>]| rounds.iter().map(|round| round[index].per_second).collect::<Samples>();
         let p99 = |rounds: &[Vec<Figures>]| rounds.iter().map(|round| round[index].p99_ms).collect::<Samples>().plain();
