@@ -1,5 +1,5 @@
-//! Full disks, slow stores, rows beyond the limit, expiry during an outage, and restored snapshots. Each episode ends only
-//! once the fleet has coped.
+//! Full disks, slow stores, rows beyond the limit, expiry during an outage, and restored snapshots. Each episode ends
+//! only once the fleet has coped.
 
 use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;

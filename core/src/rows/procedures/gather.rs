@@ -96,7 +96,7 @@ impl Rows {
     /// Returns the last attempt. Once that has met its needs, it waits for further members only while `wants_more`
     /// returns `true`.
     ///
-    /// A scan passes the rest of its previous page as `earlier`. Its replies and calls count while the step is the same.
+    /// A scan passes the rest of its previous page as `earlier`. Its replies and calls count at the same step.
     pub(super) async fn gather(
         self: &Arc<Self>,
         deadline: Instant,

@@ -1,9 +1,9 @@
 //! A member's pull for a pending layout.
 //!
-//! Most of the changing keys of an earlier member are keys that it has, and of which one other replica changes. It finds
-//! those in the logs instead of reading them, but only after all members have compared their
-//! [essential](crate::rows::model::selection::Selection::Essential) keys. By then a majority has every acknowledged row,
-//! so none depends on a log.
+//! Most of the changing keys of an earlier member are keys that it has, and of which one other replica changes. It
+//! finds those in the logs instead of reading them, but only after all members have compared their
+//! [essential](crate::rows::model::selection::Selection::Essential) keys. By then a majority has every acknowledged
+//! row, so none depends on a log.
 
 use std::pin::pin;
 use std::sync::Arc;

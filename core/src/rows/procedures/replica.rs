@@ -159,8 +159,8 @@ impl Replica {
         self.state.lock().notes.own_mark(end)
     }
 
-    /// Checks how far a peer has read the log of `disk`. If this disk has since gone back in time, it must not count for
-    /// the rows and votes that it has lost. It then takes a new id, and this fails.
+    /// Checks how far a peer has read the log of `disk`. If this disk has since gone back in time, it must not count
+    /// for the rows and votes that it has lost. It then takes a new id, and this fails.
     pub(super) async fn check_history(self: &Arc<Self>, disk: DiskId, seen: Mark) -> Result<(), Failure> {
         if !self.disk.log_end().is_some_and(|end| self.state.lock().notes.has_gone_back(seen, end)) {
             return Ok(());

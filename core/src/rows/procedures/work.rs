@@ -125,7 +125,7 @@ impl Rows {
     async fn compare_with_new_logs(&self, replica: &Replica, view: &Arc<View>, survey: &Survey) {
         for source in self.sources(replica, view).into_iter().filter(|source| survey.works(*source)) {
             if survey.report_of(source).is_some_and(|report| replica.state.lock().notes.awaits_comparison(report)) {
-                // No write is known to be missing, so a failure is no obstacle. The next survey leads to another attempt.
+                // No write is known to be missing, so a failure is no obstacle. It is tried again after a survey.
                 let _ = self.compare_with(replica, view, Purpose::Repair, source, &mut Unreadable::default()).await;
             }
         }
