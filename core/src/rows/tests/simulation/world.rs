@@ -202,7 +202,8 @@ impl Host for Process {
     fn publish(&self, _: RowsStatus) {}
 
     fn warn(&self, text: &str) {
-        panic!("no disk is restored, but {text}");
+        // An empty disk that takes its predecessor's id has indeed gone back in time.
+        assert!(self.omits(Rule::DiskIds), "no disk is restored, but {text}");
     }
 
     fn omits(&self, rule: Rule) -> bool {
